@@ -22,6 +22,7 @@ mod revisions;
 mod secrets;
 mod single_run;
 mod state_size;
+mod transitions;
 mod view;
 mod volumes;
 

@@ -19,7 +19,7 @@ use super::capacity::words;
 use super::secrets;
 use super::view::NodeView;
 use super::volumes::Deletion;
-use super::{Finding, placement, state_size};
+use super::{Finding, placement, state_size, transitions};
 
 #[derive(Debug, Default)]
 pub(super) struct Replay {
@@ -187,7 +187,8 @@ impl Replay {
             _ => None,
         };
         let size = state_size::before(state, command);
-        state.apply(revision, command);
+        let earlier = transitions::before(state, &names);
+        let applied = state.apply(revision, command);
         let changed = generations(state) != old;
         let updated = before.filter(|before| updating(state, command) != Some(*before)).map(|(vm, _)| vm);
         let deleted = doomed.and_then(|vm| deletion(state, &vm, command));
@@ -206,6 +207,7 @@ impl Replay {
                 format!("one request took effect in entry {}, and again in entry {}", first.0, revision.0);
             return Err(Finding::new("exactly-once", message).index(revision.0));
         }
+        transitions::check(&earlier, state, command, applied.answer.as_ref())?;
         self.access.applied(state, command, changed)?;
         secrets::applied(command, revision)?;
         placement::check(state, revision, &seats)?;

@@ -125,8 +125,13 @@ impl Agent {
         match local.unconfirmed {
             Some(run) if !local.has_ended() => Some(Decision::Kill(run)),
             _ if local.must_purge() && is_due => Some(Decision::Purge),
-            // The next assignments decide whether the VM starts again.
-            _ if self.assignments == Assignments::Expired && local.ended_under.is_some() => None,
+            // The next assignments decide whether the VM starts again, unless the host gets none any more.
+            _ if self.assignments == Assignments::Expired
+                && local.ended_under.is_some()
+                && !self.record.must_end_runs =>
+            {
+                None
+            }
             _ => local.assignment().is_none().then_some(Decision::Forget),
         }
     }

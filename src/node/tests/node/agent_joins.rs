@@ -1,6 +1,6 @@
 //! How a node joins a cluster, and how it is refused.
 
-use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent, running};
+use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent, run, running, to_run_with_policy};
 use crate::cluster::{Cluster, members};
 use crate::prelude::*;
 
@@ -52,6 +52,23 @@ fn refused_node_stops_asking() {
     assert_eq!(agent.join_targets(), [1]);
     agent.deliver(2, refused(None));
     assert_eq!(agent.events, [refused_event()], "a second refusal is not reported");
+}
+
+/// The host of a VM that has ended for good was removed while it was down.
+#[test]
+fn removed_host_with_an_ended_vm_is_refused() {
+    let mut agent = TestAgent::running(to_run_with_policy(RestartPolicy::Never));
+    agent.set_running([]).vm_exits(run(1, 1), Exit::Crashed, "").run(SECOND);
+    agent.new_requests();
+    agent.leader = None;
+    agent.deliver(1, refused(None));
+    for pause in [SECOND, INSTANT] {
+        agent.run(pause);
+        let asked = *agent.join_targets().last().expect("it asks again");
+        agent.deliver(asked, refused(None));
+    }
+    agent.run(secs(5));
+    assert_eq!(agent.events.last(), Some(&refused_event()));
 }
 
 #[test]

@@ -16,8 +16,8 @@
         mac = "02:00:00:00:00:01";
       }
     ];
-    # Created at the first start, in the VM's folder on its host. To keep it, set `local_volume =
-    # true` for the VM.
+    # Created at the first start, in the VM's folder on its host. From then on, the VM starts only
+    # on the host that has it.
     volumes = [
       {
         image = "data.img";

@@ -1,12 +1,17 @@
 //! `blixard host drain` moves the VMs of a host to other hosts, and names those that cannot move.
 
+use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::process::Output;
 
 use blixard_tests::binary::blixard;
 
 use super::adoption::{on_host, pids};
-use super::client::spec;
+use super::client::{qemu_vm, spec};
 use super::cluster::{Cluster, all_well};
+use super::guest_output::build_guest;
+use super::live_moves::ticks;
+use super::volume_copies::{until, volumes};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vms_of_a_drained_host_run_elsewhere() {
@@ -42,6 +47,64 @@ async fn vms_of_a_drained_host_run_elsewhere() {
     assert!(back.values().all(|run| run.host == host), "{back:?}");
     cluster.until("all is well", all_well).await;
     cluster.journals.assert_never_twice();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guests_leave_a_drained_host_with_their_disks_and_come_back() {
+    let mut cluster = Cluster::three().await;
+    let folder = cluster.folder().to_owned();
+    let Some(kernel) = build_guest(&folder) else { return };
+    for other in ["1", "2"] {
+        shown(&cluster, &["cluster", "cordon", other]);
+    }
+    // A read-only disk without a base prevents a live move.
+    for (vm, more) in [("live", ""), ("copied", ", { volume = 'rom', size = '1MiB', readonly = true }")] {
+        let disks = format!("disks = [{{ volume = 'data', size = '1MiB' }}{more}]");
+        let payload = format!("kernel = {kernel:?}\ncmdline = 'name={vm}'\naccel = 'tcg'\n{disks}\n");
+        cluster.caller().create_and_start(vm, qemu_vm(&payload, 32)).await;
+    }
+    let vms = ["live", "copied"];
+    shown(&cluster, &["vm", "start", "live", "copied"]);
+    until("both guests run", || vms.iter().all(|vm| ticks(&folder, vm, 3).0.len() > 1)).await;
+    shown(&cluster, &["cluster", "uncordon", "2"]);
+    let disk = |host, vm| volumes(&cluster, host, vm).join("data.raw");
+    for (command, from, to) in [("host drain 3", 3, 2), ("host undrain 3 --restore", 2, 3)] {
+        for vm in vms {
+            // In the place of the guest, which writes nothing.
+            let file = fs::File::options().write(true).open(disk(from, vm)).unwrap();
+            file.write_all_at(command.as_bytes(), 0).unwrap();
+        }
+        let boots = vms.map(|vm| ticks(&folder, vm, from).1);
+        shown(&cluster, &command.split(' ').collect::<Vec<_>>());
+        for (vm, boot) in vms.into_iter().zip(boots) {
+            let status = shown(&cluster, &["vm", "status", vm]);
+            assert!(status.contains(&format!("running on node {to}")), "{command}: {status}");
+            assert!(fs::read(disk(to, vm)).unwrap().starts_with(command.as_bytes()), "{command}: {vm}");
+            until("the guest runs", || ticks(&folder, vm, to).0.len() > 1).await;
+            assert_eq!(ticks(&folder, vm, to).1 == boot, vm == "live", "{command}: boot ID of {vm}");
+        }
+    }
+    cluster.journals.assert_never_twice();
+
+    // The status has both copies of the disk, also while the VM's host is down.
+    shown(&cluster, &["volume", "snapshot", "live", "--name", "back"]);
+    let has_snapshot = || shown(&cluster, &["vm", "status", "live"]).contains("snapshot    back: node 3");
+    until("the status has the snapshot", has_snapshot).await;
+    cluster.kill(3);
+    let status = shown(&cluster, &["vm", "status", "live"]);
+    for line in ["volumes     node 2, ", "volumes     node 3, ", "snapshots   unknown on node 3"] {
+        assert!(status.contains(line), "{status}");
+    }
+    until("the host is silent", || shown(&cluster, &["why", "live"]).contains("node 3 silent since 2")).await;
+    let why = shown(&cluster, &["why", "live"]);
+    assert!(why.contains("the VM stays there") && why.contains("lease       pinned"), "{why}");
+}
+
+/// The output of a command that must succeed.
+fn shown(cluster: &Cluster, args: &[&str]) -> String {
+    let output = run(cluster, args);
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn run(cluster: &Cluster, args: &[&str]) -> Output {

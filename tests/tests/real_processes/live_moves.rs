@@ -36,11 +36,15 @@ async fn with_guest(mib: u64) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// The numbers that the guest has printed on a host, and its boot ID.
-fn ticks(folder: &Path, vm: &str, host: u64) -> (Vec<u64>, String) {
+/// The numbers that the guest has printed in its newest run on a host, and its boot ID.
+pub(crate) fn ticks(folder: &Path, vm: &str, host: u64) -> (Vec<u64>, String) {
     let is_meant =
         |(member, run): &(u64, PathBuf)| *member == host && record(run).is_some_and(|run| run["name"] == vm);
-    let Some((_, run)) = runs(folder).into_iter().rfind(is_meant) else { return Default::default() };
+    let written =
+        |(_, run): &(u64, PathBuf)| run.join("output").metadata().and_then(|file| file.modified()).ok();
+    let Some((_, run)) = runs(folder).into_iter().filter(is_meant).max_by_key(written) else {
+        return Default::default();
+    };
     let output = fs::read_to_string(run.join("output")).unwrap_or_default();
     let ticks = output.lines().filter_map(|line| line.strip_prefix("GUEST-TICK ")?.split_once(' '));
     let boot = ticks.clone().next_back().map(|(_, boot)| boot.to_owned()).unwrap_or_default();

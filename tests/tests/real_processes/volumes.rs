@@ -62,7 +62,7 @@ async fn vm_waits_for_its_disk_and_moves_without_one() {
     // It moves only together with its disk.
     let other = (1..=3).find(|id| *id != home).unwrap().to_string();
     let mut command = std::process::Command::new(blixard());
-    command.env_clear().args(["vm", "move", "db", "--to", &other, "--copy-volumes"]);
+    command.env_clear().args(["vm", "move", "db", "--to", &other]);
     let moved = command.args(["--server", cluster.address(home)]).output().unwrap();
     assert!(moved.status.success(), "{moved:?}");
     assert_eq!(host_of(&cluster, "db").await.to_string(), other);

@@ -93,14 +93,11 @@ pub(super) enum VmCommand {
         /// ID of the new host [default: the best one]
         #[arg(long, value_name = "NODE", env = "BLIXARD_TO", value_parser = node_id)]
         to: Option<NodeId>,
-        /// Also copy the VMs' volumes; the VMs are stopped meanwhile
-        #[arg(long, env = "BLIXARD_COPY_VOLUMES", requires = "to")]
-        copy_volumes: bool,
-        /// Copy this much in a second, such as 50MiB/s [default: no limit]
-        #[arg(long, env = "BLIXARD_SPEED", requires = "copy_volumes", value_parser = volume::speed)]
+        /// Copy this much of the volumes in a second, such as 50MiB/s [default: no limit]
+        #[arg(long, env = "BLIXARD_SPEED", conflicts_with = "live", value_parser = volume::speed)]
         speed: Option<u64>,
         /// Move the VMs while they run, with their volumes; only for QEMU
-        #[arg(long, env = "BLIXARD_LIVE", conflicts_with = "copy_volumes")]
+        #[arg(long, env = "BLIXARD_LIVE")]
         live: bool,
     },
     /// Stop running VMs, start them again, and wait until they run
@@ -164,8 +161,8 @@ The first host that runs the VM builds the module or flake. All later hosts run 
 until you update the VM.";
 
 const MOVE_HELP: &str = "\
-A VM with volumes stays on its host, because they are files there. `blixard volume list` shows them. \
-To move such a VM, add --live, or --to and --copy-volumes.";
+A VM takes its volumes along. Without --live, it is stopped while they are copied, and the command \
+waits for the copy even with --no-wait. With --to, the volumes of a stopped VM move too.";
 
 const LOGS_HELP: &str = "\
 The host keeps 1 to 2 MiB of the VM's newest run. The output goes to standard output unchanged, in \

@@ -20,7 +20,7 @@ use super::cluster::{cordon, pause, transfer_leader};
 use super::error::{CliError, Exit};
 use super::output::{Output, Show, trimmed};
 use super::vm::move_gently;
-use super::{people, rebalance};
+use super::{move_volumes, people, rebalance};
 
 /// The reason of the cordon, for `cluster status`.
 const DRAINED: &str = "drained";
@@ -182,8 +182,17 @@ pub(super) async fn move_all(
             }
         }
         if waits.is_empty() || !wait {
-            let stays = stays.into_iter().filter(|(name, _)| here.iter().any(|vm| vm.name.as_str() == *name));
-            return Ok(stays.map(|(vm, reason)| Stays { vm, reason }).collect());
+            let mut left = Vec::new();
+            for vm in &here {
+                let name = vm.name.to_string();
+                let reason = match stays.remove(&name) {
+                    Some(_) if needs_copy(vm) && wait => copy_away(client, output, vm).await?,
+                    Some(_) if needs_copy(vm) => Some("its volumes are only copied without --no-wait".into()),
+                    reason => reason,
+                };
+                left.extend(reason.map(|reason| Stays { vm: name, reason }));
+            }
+            return Ok(left);
         }
         let names: Vec<_> = waits.iter().map(|vm| vm.name.to_string()).collect();
         pause(client, || CliError::Pending {
@@ -191,6 +200,32 @@ pub(super) async fn move_all(
             state: format!("waiting for {}", names.join(", ")),
         })
         .await?;
+    }
+}
+
+/// Whether a VM that the cluster cannot move may leave with a copy of its volumes.
+///
+/// A process with `local_volume` may keep its data anywhere on the host.
+fn needs_copy(vm: &VmView) -> bool {
+    let has_other_data = vm.spec.local_volume && vm.spec.hypervisor == "process";
+    vm.volumes_on.is_some() && !has_other_data && !matches!(vm.phase, Phase::Exited | Phase::Paused)
+}
+
+/// Stops a VM, and starts it on another host with its volumes. Returns the reason if it stays.
+///
+/// A failed copy ends the drain, so that at most one VM is left stopped.
+async fn copy_away(client: &mut Client, output: Output, vm: &VmView) -> Result<Option<String>, CliError> {
+    client.restart_timeout();
+    let unchanged = (vm.name.as_str(), Some(vm.generation.0));
+    match move_volumes::run(client, output, unchanged, None, None).await {
+        // The VM has left the host, and did not run there either.
+        Err(error @ (CliError::VmFailed { .. } | CliError::VmExited { .. }))
+            if vm.phase != Phase::Running =>
+        {
+            output.progress(&error.to_string());
+            Ok(None)
+        }
+        moved => reason_to_stay(vm, moved),
     }
 }
 
@@ -228,6 +263,11 @@ async fn ask_to_move(
             async move { VmServiceClient::new(channel).move_vm(request).await }
         })
         .await;
+    reason_to_stay(vm, moved)
+}
+
+/// The reasons of the other hosts, if a move was refused because none can take the VM.
+fn reason_to_stay<T>(vm: &VmView, moved: Result<T, CliError>) -> Result<Option<String>, CliError> {
     match moved {
         Ok(_) => Ok(None),
         Err(CliError::Request(error)) => match *error {

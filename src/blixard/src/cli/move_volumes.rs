@@ -1,4 +1,4 @@
-//! `blixard vm move --copy-volumes`: moves a VM with everything that its volumes contain.
+//! The move of a VM with its volumes, for `vm move` without `--live` and for `host drain`.
 //!
 //! The VM is stopped while one host copies its volumes from the other. The old ones stay on their host, and
 //! count until the copy is complete. So the command can be repeated after any failure. The new host keeps what
@@ -7,44 +7,51 @@
 use blixard_node::error::RequestError;
 use blixard_node::ids::NodeId;
 use blixard_node::level::Level;
+use blixard_node::request::VmView;
 use blixard_node::spec::Wanted;
 use blixard_proto::v1::volume_service_client::VolumeServiceClient;
 use blixard_proto::v1::{CopyDone, CopyVolumesRequest};
 
 use super::client::Client;
 use super::error::CliError;
+use super::move_target;
 use super::output::Output;
-use super::view;
-use super::vm::{Goal, check_name, reach};
+use super::vm::{Goal, check_name, reach, reach_from};
 use super::volume_copies::{follow, use_volumes};
 
-/// `speed` is the limit in bytes per second, or 0.
+/// Moves a VM and its volumes to `to`, or else to the best host. Returns none if there is nothing to copy.
+///
+/// `speed` is the limit in bytes per second. After `NoHostFits`, the VM is unchanged.
 pub(super) async fn run(
     client: &mut Client,
     output: Output,
-    vm: &str,
-    to: NodeId,
-    speed: u64,
-) -> Result<(), CliError> {
+    (vm, generation): (&str, Option<u64>),
+    to: Option<NodeId>,
+    speed: Option<u64>,
+) -> Result<Option<VmView>, CliError> {
     let name = check_name(vm)?.to_string();
     let before = client.get(&name, false).await?;
-    let Some(from) = before.volumes_on.filter(|from| *from != to) else {
-        let reason = format!("{name} has no volumes on another host: move it without --copy-volumes");
-        return Err(CliError::Usage(reason));
+    let Some(from) = before.volumes_on.filter(|from| Some(*from) != to) else { return Ok(None) };
+    let to = match (before.wanted, to) {
+        (Wanted::Running, _) => move_target::choose(client, &before, from, to).await?,
+        (Wanted::Stopped, Some(to)) => to,
+        (Wanted::Stopped, None) => return Ok(None),
     };
-    let stopped = match before.wanted {
-        Wanted::Running => reach(client, output, &name, Goal::Stopped).await?,
-        Wanted::Stopped => before.clone(),
+    let stopped = match (before.wanted, generation) {
+        (Wanted::Stopped, None) => before.clone(),
+        _ => reach_from(client, output, (&name, generation), Goal::Stopped).await?,
     };
     output.progress(&format!("{name}: copying its volumes from node {} to node {}", from.0, to.0));
-    let request = CopyVolumesRequest { vm: name.clone(), from: from.0, to: to.0, speed };
+    let request =
+        CopyVolumesRequest { vm: name.clone(), from: from.0, to: to.0, speed: speed.unwrap_or_default() };
     let done = match copy(client, output, &request).await {
         Ok(done) => done,
         Err(error) => {
             output.progress(&format!(
-                "{name}: it is stopped, and its volumes are still on node {0}. Run the command again to continue, \
-                 or \"blixard vm start {name}\" to start it on node {0}.",
-                from.0
+                "{name}: it is stopped, and its volumes are still on node {}. To continue, run \
+                 \"blixard vm move {name} --to {}\". \"blixard vm start {name}\" starts it where its volumes \
+                 are, unless that host is cordoned.",
+                from.0, to.0
             ));
             return Err(error);
         }
@@ -72,8 +79,7 @@ pub(super) async fn run(
         Wanted::Running => reach(client, output, &name, Goal::Running).await?,
         Wanted::Stopped => client.get(&name, false).await?,
     };
-    output.show(&view::Vm::from(&after));
-    Ok(())
+    Ok(Some(after))
 }
 
 async fn copy(

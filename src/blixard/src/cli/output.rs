@@ -233,6 +233,9 @@ impl Show for VmDetail {
             "stop" => line("if cut off", "it stops, and starts again afterwards"),
             _ => {}
         }
+        for (key, value) in self.storage.lines(&vm.name, output) {
+            line(key, &value);
+        }
         for (key, value) in &spec.requires {
             line("requires", &format!("{key}={value}"));
         }

@@ -15,6 +15,8 @@ use blixard_node::request::{ClusterView, MemberView, Transition, VmView};
 use blixard_node::spec::{self, FailoverPolicy, Isolation, Phase, RestartPolicy, VmSpec, Wanted};
 use serde::Serialize;
 
+use super::vm_storage::Storage;
+
 /// A VM.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Vm {
@@ -56,6 +58,8 @@ pub(super) struct VmDetail {
     pub(super) last_end: Option<Event>,
     /// When it last stood still, because its host had no lease.
     pub(super) last_freeze: Option<Event>,
+    #[serde(flatten)]
+    pub(super) storage: Storage,
 }
 
 impl VmDetail {
@@ -68,6 +72,7 @@ impl VmDetail {
         Self {
             last_end: last(|event| matches!(event.phase, Phase::Failed | Phase::Exited)),
             last_freeze: last(|event| event.reason.starts_with(FROZEN)),
+            storage: Storage::default(),
             vm,
         }
     }

@@ -17,6 +17,7 @@ use super::args::{Change, Name, Query, Source, VmCommand};
 use super::client::{Client, Written};
 use super::error::{CliError, Exit};
 use super::output::Output;
+use super::vm_storage::StorageReader;
 use super::{console, events, logs, move_volumes, ports, source, update, view};
 
 /// The first and the longest pause between two looks at a VM while a command waits.
@@ -36,6 +37,8 @@ pub(super) enum Goal {
         to: Option<NodeId>,
         /// Without a restart.
         live: bool,
+        /// The limit for a copy of its volumes, in bytes per second.
+        speed: Option<u64>,
     },
     Restarted,
 }
@@ -66,20 +69,11 @@ pub(super) async fn run(command: VmCommand, mut client: Client, output: Output, 
         VmCommand::Update(args) => (args.name.get(), update::run(args, client, output).await),
         VmCommand::Start(change) => return apply(client, output, change, Goal::Running, wait).await,
         VmCommand::Stop(change) => return apply(client, output, change, Goal::Stopped, wait).await,
-        VmCommand::Move { change, to: Some(to), copy_volumes: true, speed, .. } => {
-            for name in change.names.all() {
-                let speed = speed.unwrap_or_default();
-                if let Err(error) = move_volumes::run(client, output, &name, *to, speed).await {
-                    return fail(output, &error, Some(&name));
-                }
-            }
-            (None, Ok(()))
-        }
-        VmCommand::Move { change, to, live, .. } => {
+        VmCommand::Move { change, to, live, speed } => {
             if *live && let Err(error) = check_live_moves(client).await {
                 return fail(output, &error, None);
             }
-            let goal = Goal::Moved { to: *to, live: *live };
+            let goal = Goal::Moved { to: *to, live: *live, speed: *speed };
             return apply(client, output, change, goal, wait).await;
         }
         VmCommand::Restart(change) => return apply(client, output, change, Goal::Restarted, wait).await,
@@ -177,9 +171,13 @@ async fn list(client: &mut Client, output: Output, stale: bool) -> Result<(), Cl
 async fn status(client: &mut Client, output: Output, query: &Query) -> Exit {
     let mut exit = Exit::Ok;
     let mut vms = Vec::new();
+    let mut reader = StorageReader::default();
     for name in query.names.all() {
         match detail(client, &name, query.stale).await {
-            Ok(vm) => vms.push(vm),
+            Ok(vm) => {
+                let storage = reader.read(client, &name, query.stale).await;
+                vms.push(view::VmDetail { storage, ..vm });
+            }
             Err(error) => {
                 exit = first(exit, fail(output, &error.of_read(query.stale), Some(&name)));
             }
@@ -226,13 +224,24 @@ async fn apply(client: &mut Client, output: Output, change: &Change, goal: Goal,
     }
     let mut exit = Exit::Ok;
     let mut accepted = Vec::new();
+    let (mut vms, mut changes) = (Vec::new(), Vec::new());
     for name in names {
+        if let Goal::Moved { to, live: false, speed } = goal
+            && let Some(moved) =
+                move_volumes::run(client, output, (&name, change.generation), to, speed).await.transpose()
+        {
+            match moved {
+                Ok(vm) => vms.push(view::Vm::from(&vm)),
+                Err(error) => exit = first(exit, fail(output, &error, Some(&name))),
+            }
+            client.restart_timeout();
+            continue;
+        }
         match begin(client, &name, change.generation, goal, wait).await {
             Ok((written, restarts)) => accepted.push((name, written, restarts)),
             Err(error) => exit = first(exit, fail(output, &error, Some(&name))),
         }
     }
-    let (mut vms, mut changes) = (Vec::new(), Vec::new());
     for (name, Written { revision, generation }, restarts) in accepted {
         let waited = if wait { wait_for(client, output, &name, generation, goal).await } else { Ok(None) };
         match waited {
@@ -302,7 +311,7 @@ async fn send(
                 match goal {
                     Goal::Running => service.start(v1::ChangeVmRequest { id, name, generation }).await,
                     Goal::Stopped => service.stop(v1::ChangeVmRequest { id, name, generation }).await,
-                    Goal::Moved { to, live } => {
+                    Goal::Moved { to, live, .. } => {
                         let to = to.map(|node| node.0);
                         let request = v1::MoveVmRequest { id, name, generation, to, live, restart: false };
                         service.move_vm(request).await
@@ -328,8 +337,18 @@ pub(super) async fn reach(
     name: &str,
     goal: Goal,
 ) -> Result<VmView, CliError> {
+    reach_from(client, output, (name, None), goal).await
+}
+
+/// The same, but refused if the VM was changed since the given generation.
+pub(super) async fn reach_from(
+    client: &mut Client,
+    output: Output,
+    (name, generation): (&str, Option<u64>),
+    goal: Goal,
+) -> Result<VmView, CliError> {
     client.restart_timeout();
-    let written = send(client, name, None, goal).await?;
+    let written = send(client, name, generation, goal).await?;
     wait_for(client, output, name, written.generation, goal).await?;
     client.get(name, false).await
 }
@@ -343,12 +362,16 @@ pub(super) async fn move_gently(
 ) -> Result<VmView, CliError> {
     let name = vm.name.as_str();
     if vm.spec.hypervisor == "qemu" {
-        match reach(client, output, name, Goal::Moved { to: Some(to), live: true }).await {
+        match reach(client, output, name, Goal::Moved { to: Some(to), live: true, speed: None }).await {
             Err(error @ CliError::NotMoved { .. }) => output.progress(&error.to_string()),
             moved => return moved,
         }
     }
-    reach(client, output, name, Goal::Moved { to: Some(to), live: false }).await
+    client.restart_timeout();
+    if let Some(moved) = move_volumes::run(client, output, (name, None), Some(to), None).await? {
+        return Ok(moved);
+    }
+    reach(client, output, name, Goal::Moved { to: Some(to), live: false, speed: None }).await
 }
 
 /// Waits until a VM has reached the goal, and reports its state meanwhile. Returns the VM, or none
@@ -425,7 +448,7 @@ fn outcome(vm: &VmView, generation: u64, goal: Goal) -> Option<Result<(), CliErr
     match (goal, vm.phase) {
         (Goal::Stopped, Phase::Stopped) => Some(Ok(())),
         (Goal::Moved { live: true, .. }, Phase::Running) if vm.reason.starts_with(MOVING) => None,
-        (Goal::Moved { live: true, to }, Phase::Running)
+        (Goal::Moved { live: true, to, .. }, Phase::Running)
             if vm.reason.starts_with(NOT_MOVED) && to != vm.assigned.map(|(node, _)| node) =>
         {
             Some(Err(CliError::NotMoved { name: vm.name.to_string(), reason: vm.reason.clone() }))

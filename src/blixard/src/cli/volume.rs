@@ -19,7 +19,7 @@ use super::volume_copies;
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct VolumeList {
     revision: u64,
-    volumes: Vec<Volumes>,
+    pub(super) volumes: Vec<Volumes>,
 }
 
 impl VolumeList {
@@ -31,15 +31,32 @@ impl VolumeList {
 
 /// The volumes of a VM on one host.
 #[derive(Clone, Debug, Serialize)]
-struct Volumes {
+pub(super) struct Volumes {
     vm: String,
-    node: u64,
+    pub(super) node: u64,
     bytes: u64,
     /// RFC 3339.
     written: String,
     #[serde(skip)]
     written_ms: u64,
     usage: &'static str,
+}
+
+impl Volumes {
+    fn usage_in_words(&self) -> &'static str {
+        match self.usage {
+            "used" => "used by the VM",
+            "old" => "not used: the VM has others",
+            "unclear" => "choose with \"blixard volume choose\"",
+            _ => "not used: there is no such VM",
+        }
+    }
+
+    /// The line for `vm status`.
+    pub(super) fn summary(&self, output: Output) -> String {
+        let (size, written) = (memory(self.bytes.div_ceil(1 << 20)), output.ago(self.written_ms));
+        format!("node {}, {size}, last written {written}, {}", self.node, self.usage_in_words())
+    }
 }
 
 pub(super) async fn run(command: VolumeCommand, mut client: Client, output: Output) -> Exit {
@@ -119,18 +136,12 @@ impl Show for VolumeList {
         }
         let mut table = output.new_table(&["VM", "NODE", "SIZE", "LAST WRITTEN", "USE"]);
         for volumes in &self.volumes {
-            let usage = match volumes.usage {
-                "used" => "used by the VM",
-                "old" => "not used: the VM has others",
-                "unclear" => "choose with \"blixard volume choose\"",
-                _ => "not used: there is no such VM",
-            };
             table.add_row(vec![
                 Cell::new(&volumes.vm),
                 Cell::new(volumes.node),
                 Cell::new(memory(volumes.bytes.div_ceil(1 << 20))),
                 Cell::new(output.ago(volumes.written_ms)),
-                Cell::new(usage),
+                Cell::new(volumes.usage_in_words()),
             ]);
         }
         trimmed(&table)

@@ -55,17 +55,25 @@ struct SnapshotList {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Snapshot {
+pub(super) struct Snapshot {
     vm: String,
     node: u64,
     name: String,
     /// RFC 3339.
     taken: String,
     #[serde(skip)]
-    taken_ms: u64,
+    pub(super) taken_ms: u64,
     bytes: u64,
     /// The state of the guest: `stopped`, `running`, or `frozen` if its file systems were frozen.
     guest: &'static str,
+}
+
+impl Snapshot {
+    /// The line for `vm status`.
+    pub(super) fn summary(&self, output: Output) -> String {
+        let (size, taken) = (memory(self.bytes.div_ceil(1 << 20)), output.ago(self.taken_ms));
+        format!("{}: node {}, {size}, taken {taken}", self.name, self.node)
+    }
 }
 
 impl From<VolumeSnapshot> for Snapshot {

@@ -1,7 +1,9 @@
 //! `blixard why`: everything about a VM's place on one page.
 
+use std::time::{Duration, SystemTime};
+
 use blixard_node::request::{ClusterView, MemberView, VmView};
-use blixard_node::spec::{Phase, Wanted};
+use blixard_node::spec::{Isolation, Phase, Wanted};
 use serde::Serialize;
 
 use super::args::WhyArgs;
@@ -22,6 +24,8 @@ struct Why {
     because: String,
     /// The state of its host.
     host: Option<String>,
+    /// The treatment of the VM while its host has no lease.
+    lease: &'static str,
     others: Vec<OtherHost>,
     /// The newest last.
     events: Vec<view::Event>,
@@ -52,6 +56,7 @@ async fn find_out(name: &str, client: &mut Client) -> Result<Why, CliError> {
     let name = check_name(name)?.to_string();
     let vm = client.get(&name, false).await?;
     let cluster = client.status(false).await?;
+    let now = SystemTime::now();
     let events = client.events(std::slice::from_ref(&name), false).await?;
     let events = events.into_iter().flatten().flat_map(|(_, events)| events);
     let mut events: Vec<_> = events.map(|event| view::Event::new(&name, &event)).collect();
@@ -60,7 +65,8 @@ async fn find_out(name: &str, client: &mut Client) -> Result<Why, CliError> {
     let host = cluster.members.iter().find(|member| Some(member.node) == own);
     Ok(Why {
         because: because(&vm, &events),
-        host: host.map(|host| host_state(&cluster, host)),
+        host: host.map(|host| host_state(&vm, &cluster, host, now)),
+        lease: lease(&vm),
         others: others(&vm, &cluster),
         events,
         vm: view::Vm::from(&vm),
@@ -89,15 +95,41 @@ fn because(vm: &VmView, events: &[view::Event]) -> String {
     }
 }
 
-fn host_state(cluster: &ClusterView, host: &MemberView) -> String {
-    let ago = host.last_contact.map(|ago| format!("answered {} ago", span(ago.as_millis())));
-    match (host.healthy, host.lost_in) {
-        (false, _) => "lost".into(),
-        (true, Some(left)) if cluster.is_silent(host) => {
-            format!("silent, its VMs move in {}", span(left.as_millis()))
+/// Whether a VM waits for its host if that is lost.
+fn stays(vm: &VmView) -> bool {
+    vm.volumes_on.is_some() || !vm.spec.may_move()
+}
+
+fn lease(vm: &VmView) -> &'static str {
+    match (vm.spec.on_isolation, stays(vm)) {
+        (Some(Isolation::Run), _) | (None, true) => {
+            "pinned: it runs on without contact, and does not fail over"
         }
-        _ => ago.unwrap_or_else(|| "healthy".into()),
+        (Some(Isolation::Stop), true) => "stopped without contact; it starts again when its host is back",
+        (Some(Isolation::Stop), false) => "stopped without contact; it starts elsewhere if its host is lost",
+        (Some(Isolation::Freeze), true) => "frozen without contact; it continues when its host is back",
+        (Some(Isolation::Freeze) | None, false) => {
+            "frozen without contact; it starts elsewhere if its host is lost"
+        }
     }
+}
+
+fn host_state(vm: &VmView, cluster: &ClusterView, host: &MemberView, now: SystemTime) -> String {
+    let ago = host.last_contact.map(blixard_node::time::Duration::as_millis);
+    if host.healthy && !cluster.is_silent(host) {
+        return ago.map_or("healthy".into(), |ago| format!("answered {} ago", span(ago)));
+    }
+    // A new leader does not know the last contact of a host that was silent before.
+    let since = ago.and_then(|ago| now.checked_sub(Duration::from_millis(ago)));
+    let since = since.map(|since| format!(" since {}", humantime::format_rfc3339_seconds(since)));
+    let lost = if host.healthy { "" } else { ", lost" };
+    let next = match host.lost_in {
+        _ if vm.wanted == Wanted::Stopped || vm.phase == Phase::Exited => String::new(),
+        _ if stays(vm) || vm.phase == Phase::Paused => "; the VM stays there".into(),
+        Some(left) if host.healthy => format!("; the VM moves in {}", span(left.as_millis())),
+        _ => String::new(),
+    };
+    format!("node {} silent{}{lost}{next}", host.node.0, since.unwrap_or_default())
 }
 
 fn others(vm: &VmView, cluster: &ClusterView) -> Vec<OtherHost> {
@@ -118,6 +150,7 @@ impl Show for Why {
         if let Some(host) = &self.host {
             line("its host", host);
         }
+        line("lease", self.lease);
         for host in &self.others {
             line(&format!("node {}", host.node), host.lacks.as_deref().unwrap_or("could take it"));
         }

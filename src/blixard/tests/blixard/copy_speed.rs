@@ -145,8 +145,8 @@ async fn copy_speed() {
         }
         times.measure("`volume export`", || drop(nodes.run(&["volume", "export", "db", &export])));
         fs::remove_file(&export).unwrap();
-        let move_to = |host: &str| drop(nodes.run(&["vm", "move", "db", "--to", host, "--copy-volumes"]));
-        times.measure("`vm move --copy-volumes`", || move_to("2"));
+        let move_to = |host: &str| drop(nodes.run(&["vm", "move", "db", "--to", host]));
+        times.measure("`vm move`", || move_to("2"));
         // Changes 1 % of the blocks.
         let changed = File::options().write(true).open(&new_disk).unwrap();
         for at in (0..bytes).step_by(25 << 20) {

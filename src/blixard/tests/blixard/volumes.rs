@@ -19,10 +19,10 @@ impl Nodes {
     /// Two members.
     pub(crate) async fn two() -> Self {
         let mut nodes = Self::new();
-        nodes.start(1, 1, &[]);
+        nodes.start(1, 1, &["--allow-process"]);
         nodes.until_members(1, 1).await;
         let peer = nodes.address(1);
-        nodes.start(2, 2, &["--peer", &peer]);
+        nodes.start(2, 2, &["--peer", &peer, "--allow-process"]);
         nodes.until_members(2, 2).await;
         nodes
     }
@@ -98,7 +98,7 @@ async fn move_continues_after_client_and_new_host_have_died() {
     let copy = nodes.volumes(2, "db").join("data.raw");
     let partial = nodes.volumes(2, ".partial/db").join("data.raw");
     let arrived = |mib: u64| fs::metadata(&partial).is_ok_and(|disk| disk.blocks() * 512 >= mib * MIB);
-    let args = ["vm", "move", "db", "--to", "2", "--copy-volumes"];
+    let args = ["vm", "move", "db", "--to", "2"];
     let slowly = [&args[..], &["--speed", "16MiB/s"]].concat();
 
     let began = Instant::now();
@@ -106,7 +106,7 @@ async fn move_continues_after_client_and_new_host_have_died() {
     nodes.until(|| arrived(16)).await;
     assert!(began.elapsed() > Duration::from_millis(900), "the speed has a limit");
     let refused = nodes.try_run(&args).unwrap_err();
-    assert!(refused.contains("BLX-VOL-001") && refused.contains("Run the command again"), "{refused}");
+    assert!(refused.contains("BLX-VOL-001") && refused.contains("blixard vm move db --to 2"), "{refused}");
     client.kill().unwrap();
     client.wait().unwrap();
     assert!(!copy.exists());
@@ -125,7 +125,7 @@ async fn move_continues_after_client_and_new_host_have_died() {
 
     // Back again: only what has changed.
     File::options().write(true).open(&copy).unwrap().write_all_at(b"new", 9 * MIB).unwrap();
-    let moved = nodes.run(&["vm", "move", "db", "--to", "1", "--copy-volumes"]);
+    let moved = nodes.run(&["vm", "move", "db", "--to", "1"]);
     assert_eq!(sent(&moved), 1, "{moved}");
     assert!(same(&disk, &copy));
 }
@@ -134,7 +134,7 @@ async fn move_continues_after_client_and_new_host_have_died() {
 async fn vm_that_is_started_during_its_move_keeps_its_volumes() {
     let nodes = Nodes::two().await;
     nodes.vm_with_disk("db", 16 * MIB).await;
-    let args = ["vm", "move", "db", "--to", "2", "--copy-volumes"];
+    let args = ["vm", "move", "db", "--to", "2"];
     let partial = nodes.volumes(2, ".partial/db").join("data.raw");
     let mut client = nodes.command(&[&args[..], &["--speed", "8MiB/s"]].concat());
     let client = client.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -150,12 +150,31 @@ async fn vm_that_is_started_during_its_move_keeps_its_volumes() {
     assert!(sent(&nodes.run(&args)) <= 1, "the copy is there already");
 }
 
+#[tokio::test]
+async fn refused_move_does_not_stop_the_vm() {
+    let nodes = Nodes::two().await;
+    nodes.vm_with_disk("db", MIB).await;
+    nodes.run(&["vm", "start", "db"]);
+    let refused = |more: &[&str], reason: &str| {
+        let error = nodes.try_run(&[&["vm", "move", "db"], more].concat()).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+        assert!(nodes.run(&["vm", "status", "db"]).starts_with("db: running on node 1"));
+    };
+    refused(&["--to", "9"], "BLX-HOST-001");
+    refused(&["--to", "2", "--generation", "1"], "generation");
+    nodes.run(&["cluster", "cordon", "2"]);
+    refused(&["--to", "2"], "cordoned");
+    nodes.run(&["cluster", "uncordon", "2"]);
+    assert!(nodes.run(&["vm", "move", "db"]).starts_with("db: running on node 2"));
+    nodes.run(&["vm", "stop", "db"]);
+}
+
 /// Somebody else has moved the VM to the same host before, and it has run there.
 #[tokio::test]
 async fn late_copy_does_not_replace_the_volumes_that_the_vm_uses() {
     let nodes = Nodes::two().await;
     nodes.vm_with_disk("db", MIB).await;
-    nodes.run(&["vm", "move", "db", "--to", "2", "--copy-volumes"]);
+    nodes.run(&["vm", "move", "db", "--to", "2"]);
     let disk = nodes.volumes(2, "db").join("data.raw");
     File::options().write(true).open(&disk).unwrap().write_all_at(b"new", 0).unwrap();
     let mut client = VolumeServiceClient::new(connect(&nodes.address(1)).await);
@@ -244,7 +263,7 @@ async fn detached_disk_is_given_to_another_vm() {
 
     // A VM has all disks on one host.
     nodes.vm_with_disk("other", MIB).await;
-    nodes.run(&["vm", "move", "other", "--to", "2", "--copy-volumes"]);
+    nodes.run(&["vm", "move", "other", "--to", "2"]);
     let refused = nodes.try_run(&["volume", "attach", "other", "mine", "--from", "web"]).unwrap_err();
     assert!(refused.contains("BLX-VOL-004") && refused.contains("on node 2"), "{refused}");
 }

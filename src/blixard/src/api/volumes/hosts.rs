@@ -57,7 +57,7 @@ impl Api {
         let views = self.volume_views(Some(vm.clone())).await?;
         let is_elsewhere = |view: &&VolumeView| view.node != self.me && view.usage == VolumeUsage::Used;
         let Some(view) = views.iter().find(is_elsewhere) else { return Ok(()) };
-        let fix = "a VM has all disks on one host. Move one of both VMs first, with \"blixard vm move --copy-volumes\"";
+        let fix = "a VM has all disks on one host. Move one of both VMs first, with \"blixard vm move NAME --to NODE\"";
         Err(self.refuse(&CopyError::HasVolumes { vm: vm.clone(), node: view.node, fix }))
     }
 

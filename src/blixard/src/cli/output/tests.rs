@@ -311,6 +311,9 @@ fn results_as_json_and_yaml() {
                 command = ["sleep", "9"]
             last_end: null
             last_freeze: null
+            volumes: null
+            snapshots: []
+            snapshots_unknown: []
         "#]],
     );
     let mut cluster = cluster();

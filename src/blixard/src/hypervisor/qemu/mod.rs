@@ -177,7 +177,7 @@ impl Backend for Qemu {
         if let Some(disk) = spec.disks.iter().find(is_missing) {
             let volume = &disk.volume;
             return Err(format!(
-                "the read-only disk {volume:?} has no base to create it from: move the VM with --copy-volumes"
+                "the read-only disk {volume:?} has no base to create it from: move the VM without --live"
             ));
         }
         self.plan_with(vm, true)

@@ -92,12 +92,36 @@ jobs:
 
   bugs:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - name: The simulator finds all injected bugs
-        run: cargo xtask bugs
+        run: cargo xtask bugs --seeds 20000 --time-per-bug 1200
+
+  explore:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - name: Guided search with a new seed
+        run: cargo sim explore --seed "$(date -u +%Y%m%d)" --time 90m --max-failures 20
+      - name: Keep the scenarios that failed
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: explored
+          path: target/explored
+
+  exhaust:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - name: All orders of seven steps on three nodes
+        run: cargo sim exhaust --depth 7
 
   fuzz:
     runs-on: ubuntu-latest

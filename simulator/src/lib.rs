@@ -129,6 +129,7 @@
 //! | [`scenario`] | scenario files and random scenarios |
 //! | [`trace`] | the log of all events in a run |
 //! | [`runner`] | sweeps, shrinking, determinism checks and the sweep history |
+//! | [`exhaustive`] | all orders of a few steps on two or three nodes |
 //! | [`explain`], [`report`], [`output`] | causes of violations, HTML reports, and summaries |
 //!
 //! A run never uses async code, a real clock, disk or network, or a hashed collection. No
@@ -139,6 +140,7 @@ pub mod checkers;
 pub mod cluster;
 pub mod custom_node;
 pub mod engine;
+pub mod exhaustive;
 pub mod explain;
 pub mod faulty_backend;
 pub mod output;

@@ -8,7 +8,9 @@ use blixard_sim::output::exit;
 use clap::{Parser, Subcommand};
 
 use cli::diff::DiffArgs;
+use cli::exhaust::ExhaustArgs;
 use cli::explain::ExplainArgs;
+use cli::explore::ExploreArgs;
 use cli::history::HistoryArgs;
 use cli::replay::ReplayArgs;
 use cli::run::Run;
@@ -40,6 +42,8 @@ enum Command {
     /// Like sweep, but draws the whole scenario from the seed: cluster, workload, conditions and
     /// faults.
     Swarm(SwarmArgs),
+    /// Searches for violations with guidance: keeps the runs that reach something rare, and varies them.
+    Explore(ExploreArgs),
     /// Reduces a failing run to fewer faults, operations and hosts that still cause the same
     /// violation.
     Shrink(ShrinkArgs),
@@ -50,6 +54,8 @@ enum Command {
     Diff(DiffArgs),
     /// Explains what led to a violation, from a trace file or from a seed that it runs.
     Explain(ExplainArgs),
+    /// Checks all orders of a few messages, timeouts and crashes on two or three nodes.
+    Exhaust(ExhaustArgs),
     /// Lists the sweeps on this machine, by build.
     History(HistoryArgs),
 }
@@ -59,10 +65,12 @@ fn main() -> ExitCode {
     let result = match (cli.command, cli.run) {
         (Some(Command::Sweep(args)), _) => cli::sweep::fixed(&args),
         (Some(Command::Swarm(args)), _) => cli::sweep::drawn(&args),
+        (Some(Command::Explore(args)), _) => cli::explore::explore(&args),
         (Some(Command::Shrink(args)), _) => cli::shrink::shrink(&args),
         (Some(Command::Replay(args)), _) => cli::replay::replay(&args),
         (Some(Command::Diff(args)), _) => cli::diff::diff(&args),
         (Some(Command::Explain(args)), _) => cli::explain::explain(&args),
+        (Some(Command::Exhaust(args)), _) => cli::exhaust::exhaust(&args),
         (Some(Command::History(args)), _) => cli::history::run(&args),
         (None, args) => cli::run::run(&args),
     };

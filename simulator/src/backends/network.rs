@@ -1,5 +1,7 @@
 //! The network as the node sees it: an outbox that the engine empties, and an address book.
 
+use std::collections::BTreeMap;
+
 use blixard_node::ids::NodeId;
 use blixard_node::key::Key;
 use blixard_node::member::{Member, Peer};
@@ -11,8 +13,8 @@ use blixard_runtime::{Address, AddressBook};
 pub struct Sent {
     /// The receiver.
     pub to: NodeId,
-    /// The receiver's host, from 0. None when the sender knows no address.
-    pub host: Option<usize>,
+    /// The receiver's place. None when the sender knows no address.
+    pub place: Option<Place>,
     /// The message.
     pub message: Message,
 }
@@ -21,23 +23,34 @@ pub struct Sent {
 #[derive(Debug)]
 pub struct SimNetwork {
     outbox: Vec<Sent>,
-    book: AddressBook<usize>,
+    book: AddressBook<Place>,
+    connections: BTreeMap<Peer, Place>,
 }
 
 impl SimNetwork {
     /// A network that knows the addresses of `peers`.
     #[must_use]
     pub fn new(peers: &[Member]) -> Self {
-        let mut network = Self { outbox: Vec::new(), book: AddressBook::default() };
+        let mut network =
+            Self { outbox: Vec::new(), book: AddressBook::default(), connections: BTreeMap::new() };
         blixard_runtime::Network::directory(&mut network, peers.to_vec());
         network
     }
 
     /// A message of `peer` arrived from a host with this key: from now on there is a connection.
-    pub fn connected(&mut self, peer: Peer, host: usize, key: Option<Key>) {
-        let address = Address { at: host, key };
+    pub fn connected(&mut self, peer: Peer, at: Place, key: Option<Key>) {
+        let address = Address { at, key };
         if !self.book.is_connected(peer, &address) {
+            self.book.disconnected(peer);
             self.book.connected(peer, address);
+            self.connections.insert(peer, at);
+        }
+    }
+
+    /// No process listens at a place any more, so the connections from there time out.
+    pub fn gone(&mut self, place: Place) {
+        for (peer, _) in self.connections.extract_if(.., |_, at| *at == place) {
+            self.book.disconnected(peer);
         }
     }
 
@@ -56,33 +69,50 @@ impl SimNetwork {
 
 impl blixard_runtime::Network for SimNetwork {
     fn send(&mut self, to: NodeId, message: Message) {
-        let host = self.book.to_node(to).map(|(_, address)| address.at);
-        self.outbox.push(Sent { to, host, message });
+        let place = self.book.to_node(to).map(|(_, address)| address.at);
+        self.outbox.push(Sent { to, place, message });
     }
 
     fn answer(&mut self, to: Peer, message: Message) {
-        let host = self.book.to_peer(to).map(|(_, address)| address.at);
-        self.outbox.push(Sent { to: to.node, host, message });
+        let place = self.book.to_peer(to).map(|(_, address)| address.at);
+        self.outbox.push(Sent { to: to.node, place, message });
     }
 
     fn directory(&mut self, members: Vec<Member>) {
         let entry = |member: Member| {
-            let address = Address { at: host_at(&member.address)?, key: member.key };
+            let address = Address { at: Place::at(&member.address)?, key: member.key };
             Some((member.node, member.incarnation, address))
         };
         self.book.list(members.into_iter().filter_map(entry));
     }
 }
 
-/// The address of a host. Hosts count from 0.
-#[must_use]
-pub fn address(host: usize) -> String {
-    format!("host-{}:7001", host + 1)
+/// The place at which a node listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// The host, from 0.
+    pub host: usize,
+    /// The port.
+    pub port: u16,
 }
 
-fn host_at(address: &str) -> Option<usize> {
-    let number: usize = address.strip_prefix("host-")?.strip_suffix(":7001")?.parse().ok()?;
-    number.checked_sub(1)
+impl Place {
+    /// The first place of the node on a host.
+    #[must_use]
+    pub fn of(host: usize) -> Self {
+        Self { host, port: 7_001 }
+    }
+
+    fn at(address: &str) -> Option<Self> {
+        let (host, port) = address.strip_prefix("host-")?.split_once(':')?;
+        Some(Self { host: host.parse::<usize>().ok()?.checked_sub(1)?, port: port.parse().ok()? })
+    }
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "host-{}:{}", self.host + 1, self.port)
+    }
 }
 
 #[cfg(test)]
@@ -91,7 +121,7 @@ mod tests {
 
     #[test]
     fn host_is_found_at_its_address() {
-        assert_eq!([0, 9].map(|host| host_at(&address(host))), [Some(0), Some(9)]);
-        assert_eq!(["", "host-0:7001", "elsewhere:7001"].map(host_at), [None; 3]);
+        assert_eq!(Place::at(&Place::of(9).to_string()), Some(Place::of(9)));
+        assert_eq!(["", "host-0:7001", "elsewhere:7001"].map(Place::at), [None; 3]);
     }
 }

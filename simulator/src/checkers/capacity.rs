@@ -17,8 +17,11 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
+    /// The largest offer of a host counts, because the cluster ignores one that is too small for its VMs.
     pub(super) fn host(&mut self, host: NodeId, offers: Resources) {
-        self.offers.insert(host, offers);
+        let most = self.offers.entry(host).or_default();
+        (most.vcpus, most.memory_mib) =
+            (most.vcpus.max(offers.vcpus), most.memory_mib.max(offers.memory_mib));
     }
 
     pub(super) fn take(&mut self, truth: &Truth) -> Result<(), Finding> {

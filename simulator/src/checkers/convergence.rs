@@ -1,70 +1,96 @@
 //! Convergence: after the cluster is healed, it has a leader, all replicas have one state, every VM runs
 //! where it should, and nothing runs without an assignment.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_node::command::HostSpec;
 use blixard_node::hypervisor::Run;
-use blixard_node::ids::NodeId;
-use blixard_node::spec::{Phase, Resources, RestartPolicy, VmSpec, Wanted};
-use blixard_node::state::scheduler::Reservations;
-use blixard_node::state::{Host, State, Vm};
+use blixard_node::ids::{NodeId, Revision};
+use blixard_node::level::Level;
+use blixard_node::spec::{Phase, RestartPolicy, Wanted};
+use blixard_node::state::{State, Vm};
 
+use super::missing::Missing;
+use super::model::room::Room;
+use super::model::{is_lost, needs_host, should_run};
 use super::replay::Replay;
 use super::single_run::{Alive, SingleRun};
 use super::view::NodeView;
+use super::{duties, membership};
 
-/// Whether the healed hosts have converged. `up` are the hosts whose daemon runs and reaches the others.
-///
-/// # Errors
-/// The first thing that is still missing.
-pub(super) fn converged<N: NodeView>(
-    core: &[&N],
-    up: &BTreeSet<NodeId>,
-    runs: &SingleRun,
-    replay: &Replay,
-) -> Result<(), String> {
-    let state = one_state(core)?;
-    if let Some((node, _)) = state.hosts.iter().find(|(node, host)| host.lost && up.contains(node)) {
-        return Err(format!("host {} is up, but still marked lost", node.0));
-    }
-    let known = |node: &&NodeId| state.hosts.contains_key(node) || state.removed.contains(node);
-    if let Some(node) = up.iter().find(|node| !known(node)) {
-        return Err(format!("host {} is up, but has not joined", node.0));
-    }
-    if let Some((node, _)) = state.hosts.iter().find(|(_, host)| host.awaited) {
-        return Err(format!("the restored cluster still waits for host {}", node.0));
-    }
-    for vm in state.vms.values() {
-        settled(state, vm, up, runs).map_err(|why| format!("VM {} {why}", vm.name))?;
-    }
-    lowest_priorities_wait(state)?;
-    no_unassigned_run(state, up, runs, replay)
+/// A host whose daemon runs and reaches the others.
+#[derive(Clone, Debug)]
+pub(crate) struct Up {
+    pub(crate) level: Level,
+    /// The address, the capacity and the labels that it was started with.
+    pub(crate) offers: HostSpec,
+    /// The revision of its agent's assignments.
+    pub(crate) assignments: Revision,
+    /// The nodes in its member directory.
+    pub(crate) knows: Vec<NodeId>,
 }
 
-/// The leader's state, which all replicas must have.
-fn one_state<'a, N: NodeView>(core: &[&'a N]) -> Result<&'a State, String> {
-    let leader = leader_of(core).ok_or("the core has no leader")?;
-    let (log, state) = leader.log().zip(leader.state()).ok_or("the leader has no state")?;
+/// A healed cluster with a leader.
+struct Healed<'a> {
+    leader: NodeId,
+    state: &'a State,
+    up: &'a BTreeMap<NodeId, Up>,
+    runs: &'a SingleRun,
+}
+
+/// The steps until the healed hosts have converged. Causes come before their consequences.
+pub(super) fn missing<N: NodeView>(
+    core: &[&N],
+    up: &BTreeMap<NodeId, Up>,
+    runs: &SingleRun,
+    replay: &Replay,
+) -> Vec<Missing> {
+    let Some((leader, state)) = leader_of(core).and_then(|leader| Some((leader, leader.state()?))) else {
+        return vec![Missing::new("the core has no leader", None, "elect a leader")];
+    };
+    let healed = Healed { leader: leader.id(), state, up, runs };
+    let mut missing: Vec<_> = one_state(core, leader).into_iter().collect();
+    missing.extend(up.iter().filter_map(|(node, up)| healed.host(*node, up)));
+    missing.extend(healed.awaited());
+    if state.settings.earlier_lease.0 > 0 {
+        missing.push(Missing::new(
+            "failover still waits for longer leases",
+            leader.id(),
+            "end the longer leases",
+        ));
+    }
+    missing.extend(duties::losses(leader.id(), state, &up.keys().copied().collect()));
+    missing.extend(duties::steps(leader.id(), state, leader.membership()));
+    missing.extend(membership::missing(leader.id(), state, leader.membership()));
+    missing.extend(state.vms.values().filter_map(|vm| healed.vm(vm)));
+    missing.extend(healed.room());
+    missing.extend(healed.unassigned_run(replay));
+    missing
+}
+
+/// The first step until all replicas have the leader's state.
+fn one_state<N: NodeView>(core: &[&N], leader: &N) -> Option<Missing> {
+    let (id, (log, state)) = (leader.id(), leader.log().zip(leader.state())?);
     if log.applied != log.last_index {
         let count = log.last_index - log.applied;
-        return Err(format!("host {}, the leader, has not applied the last {count} entries", leader.id().0));
+        let problem = format!("host {}, the leader, has not applied the last {count} entries", id.0);
+        return Some(Missing::new(problem, id, format!("commit entry {}", log.applied + 1)));
     }
-    for node in core.iter().filter(|node| leader.replicates_to(node.id())) {
-        let Some((other_log, other)) = node.log().zip(node.state()) else {
-            return Err(format!("host {} has no replica of the state yet", node.id().0));
+    core.iter().filter(|node| leader.replicates_to(node.id())).find_map(|node| {
+        let other = node.id().0;
+        let Some((applied, hash)) = node.log().map(|log| log.applied).zip(node.state().map(State::hash))
+        else {
+            let problem = format!("host {other} has no replica of the state yet");
+            return Some(Missing::new(problem, id, format!("send a snapshot to host {other}")));
         };
-        if (other_log.applied, other.hash()) != (log.applied, state.hash()) {
-            return Err(format!(
-                "host {} has applied entry {}, but the leader, host {}, entry {}",
-                node.id().0,
-                other_log.applied,
-                leader.id().0,
-                log.applied
-            ));
-        }
-    }
-    Ok(state)
+        ((applied, hash) != (log.applied, state.hash())).then(|| {
+            let problem = format!(
+                "host {other} has applied entry {applied}, but the leader, host {}, entry {}",
+                id.0, log.applied
+            );
+            Missing::new(problem, id, format!("replicate entry {} to host {other}", applied + 1))
+        })
+    })
 }
 
 /// The leader with the highest term.
@@ -73,83 +99,127 @@ pub(super) fn leader_of<'a, N: NodeView>(core: &[&'a N]) -> Option<&'a N> {
     core.iter().filter(leads).max_by_key(|node| node.log().map(|log| log.term)).copied()
 }
 
-fn settled(state: &State, vm: &Vm, up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
-    let gone = |node: &NodeId| !up.contains(node);
-    if vm.deleting && vm.assigned.is_none() && vm.purging.iter().all(gone) {
-        // Only hosts that never come back still have its volumes.
-        return Ok(());
+impl Healed<'_> {
+    fn host(&self, node: NodeId, up: &Up) -> Option<Missing> {
+        let id = node.0;
+        let (problem, step) = match self.state.hosts.get(&node) {
+            None if self.state.removed.contains(&node) => return None,
+            None => ("is up, but has not joined", format!("add host {id}")),
+            Some(host) if host.lost => {
+                ("is up, but still marked lost", format!("mark host {id} available again"))
+            }
+            Some(host) if !is_recorded(&up.offers, &host.spec) => {
+                ("offers something else than the state says", format!("record the offer of host {id}"))
+            }
+            Some(host) if host.spec.is_low_on_space() && self.state.level >= Level::PAUSES => {
+                ("still counts as low on disk space", format!("record the free space of host {id}"))
+            }
+            Some(host) if up.assignments < host.assignments_revision => {
+                let step =
+                    format!("send the assignments of entry {} to host {id}", host.assignments_revision.0);
+                ("has old assignments", step)
+            }
+            Some(_) => return None,
+        };
+        Some(Missing::new(format!("host {id} {problem}"), self.leader, step))
     }
-    if vm.deleting {
-        let host = vm.assigned.map(|(node, _)| format!(" on host {}", node.0)).unwrap_or_default();
-        return Err(format!("is still being deleted{host}: {}", phase(vm)));
+
+    fn awaited(&self) -> Option<Missing> {
+        let (node, _) = self.state.hosts.iter().find(|(_, host)| host.awaited)?;
+        let problem = format!("the restored cluster still waits for host {}", node.0);
+        Some(Missing::new(problem, *node, "join again, or be marked lost"))
     }
-    let done = vm.phase == Phase::Exited
-        && vm.observed_generation == vm.generation
-        && vm.spec.restart != RestartPolicy::Always;
-    if vm.wanted == Wanted::Running && done {
-        return Ok(());
-    }
-    let no_room = || state.place(vm, &Reservations::new()).is_err();
-    match (vm.wanted, vm.assigned) {
-        (Wanted::Stopped, None) => Ok(()),
-        (Wanted::Stopped, Some((node, _))) => {
-            Err(format!("has not been confirmed to be stopped on host {}", node.0))
+
+    /// The next step of a VM on its hosts.
+    fn vm(&self, vm: &Vm) -> Option<Missing> {
+        let missing = |problem: String, owner: NodeId, verb: &str| {
+            Some(Missing::new(format!("VM {} {problem}", vm.name), owner, format!("{verb} VM {}", vm.name)))
+        };
+        let Some((node, epoch)) = vm.assigned else {
+            // Hosts that never come back keep their volumes.
+            let purges = vm.purging.iter().find(|node| self.up.contains_key(node))?;
+            return missing(format!("is still being deleted: {}", phase(vm)), *purges, "remove the data of");
+        };
+        let (id, is_current) = (node.0, vm.observed_generation == vm.generation);
+        let is_alive = self.runs.runs(node, Run { vm: vm.id, epoch });
+        let stop = if is_alive { "stop" } else { "report the stop of" };
+        match vm.phase {
+            _ if vm.deleting => {
+                missing(format!("is still being deleted on host {id}: {}", phase(vm)), node, stop)
+            }
+            _ if vm.wanted == Wanted::Stopped => {
+                missing(format!("has not been confirmed to be stopped on host {id}"), node, stop)
+            }
+            Phase::Lost | Phase::Paused if is_lost(self.state, node) => None,
+            _ if vm.moves_to.is_some() => {
+                missing(format!("has not left host {id}: {}", phase(vm)), node, stop)
+            }
+            _ if vm.receiver.is_some() => {
+                missing(format!("has not left host {id}: {}", phase(vm)), node, "send")
+            }
+            Phase::Exited if is_current && vm.spec.restart != RestartPolicy::Always => None,
+            Phase::Running if is_alive && is_current => None,
+            Phase::Running if !is_alive => {
+                missing(format!("is listed as running on host {id}, but is not"), node, "start")
+            }
+            _ => {
+                let verb = if is_alive { "report the start of" } else { "start" };
+                missing(format!("does not run on host {id} yet: {}", phase(vm)), node, verb)
+            }
         }
-        (Wanted::Running, None) if no_room() => Ok(()),
-        (Wanted::Running, None) => Err("has no host, although one has room".into()),
-        (Wanted::Running, Some((node, epoch))) => {
-            let lost = state.hosts.get(&node).is_none_or(|host| host.lost);
-            if lost && (!vm.may_move() || no_room()) {
-                return Ok(());
-            }
-            if lost || !up.contains(&node) {
-                return Err(format!("is still assigned to host {}, which is down", node.0));
-            }
-            let runs_there = runs.runs(node, Run { vm: vm.id, epoch });
-            match (vm.phase, runs_there) {
-                (Phase::Running, true) => Ok(()),
-                (Phase::Running, false) => {
-                    Err(format!("is listed as running on host {}, but is not", node.0))
-                }
-                _ => Err(format!("does not run on host {} yet: {}", node.0, phase(vm))),
-            }
-        }
+    }
+
+    /// The first VM that waits for room which VMs with a lower priority take.
+    fn room(&self) -> Option<Missing> {
+        let room = Room::of(self.state);
+        // VMs do not stop because they are too near to another one.
+        let waits = |vm: &Vm| needs_host(self.state, vm) && vm.spec.scheduling.anti_affinity.is_empty();
+        self.state.vms.values().filter(|vm| waits(vm)).find_map(|vm| {
+            let yields = |other: &Vm| {
+                should_run(other) && other.spec.scheduling.priority < vm.spec.scheduling.priority
+            };
+            let helps = |node: &&NodeId| {
+                room.on(**node).iter().any(|other| yields(other))
+                    && room.without(**node, yields).fits(vm, **node)
+            };
+            let node = self.state.hosts.keys().find(helps)?;
+            let problem = format!("VM {} waits, but host {} has VMs with a lower priority", vm.name, node.0);
+            Some(Missing::new(problem, self.leader, format!("make room for VM {}", vm.name)))
+        })
+    }
+
+    /// Whether a host can learn what is assigned to it. A removed one believes that only if two members say so.
+    fn learns_assignments(&self, node: NodeId) -> bool {
+        let answers = |other: &&NodeId| self.up.contains_key(other) && self.state.hosts.contains_key(other);
+        let host = self.up.get(&node);
+        host.is_some_and(|host| {
+            !self.state.removed.contains(&node) || host.knows.iter().filter(answers).count() > 1
+        })
+    }
+
+    /// The first run without an assignment. VMs on suspended hosts do not execute, and are left out.
+    fn unassigned_run(&self, replay: &Replay) -> Option<Missing> {
+        let wanted = self.state.vms.values().filter(|vm| vm.wanted == Wanted::Running);
+        let assigned: BTreeSet<_> = wanted.filter_map(|vm| Some((vm.id, vm.assigned?))).collect();
+        // A frozen VM waits until its host reaches the cluster.
+        let counts = |alive: &&Alive| {
+            !self.runs.is_frozen(alive.host) && (!alive.frozen || self.learns_assignments(alive.host))
+        };
+        let is_unassigned =
+            |alive: &&Alive| !assigned.contains(&(alive.run.vm, (alive.host, alive.run.epoch)));
+        let alive = self.runs.alive().filter(counts).find(is_unassigned)?;
+        let vm = replay.name_of(alive.run.vm);
+        let problem = format!("{vm} runs on host {}, but is not assigned there", alive.host.0);
+        Some(Missing::new(problem, alive.host, format!("kill {vm}")))
     }
 }
 
-/// Checks that no VM waits for room that VMs with a lower priority take.
-fn lowest_priorities_wait(state: &State) -> Result<(), String> {
-    // Other reasons than room can keep the rest waiting.
-    let may_wait = |vm: &&Arc<Vm>| vm.spec.ports.is_empty() && vm.spec.scheduling.anti_affinity.is_empty();
-    let waits = |vm: &&Arc<Vm>| {
-        let has_volumes = vm.home().is_some() || state.keepers(&vm.name).next().is_some();
-        let has_ended = vm.phase == Phase::Exited;
-        vm.wanted == Wanted::Running && vm.assigned.is_none() && may_wait(vm) && !has_volumes && !has_ended
-    };
-    let uses_specs =
-        |host: &Host| host.bytes + VmSpec::PAYLOAD_LEN_MAX as u64 > state.settings.host_bytes_max;
-    let is_open = |host: &Host| !host.lost && !host.cordoned && !host.leaving && !uses_specs(host);
-    for vm in state.vms.values().filter(waits) {
-        let priority = |vm: &Vm| vm.spec.scheduling.priority;
-        let offers = |host: &Host| {
-            let backend = format!("hypervisor.{}", vm.spec.hypervisor);
-            host.spec.labels.get(&backend).is_some_and(|value| value == "true")
-        };
-        for (node, host) in state.hosts.iter().filter(|(_, host)| is_open(host) && offers(host)) {
-            let there = state.vms.values().filter(|other| other.assigned.is_some_and(|(at, _)| at == *node));
-            // A VM that does not run any more cannot stop.
-            let stays = |other: &&Arc<Vm>| priority(other) >= priority(vm) || other.phase != Phase::Running;
-            let taken = there.filter(stays).fold(Resources::default(), |sum, vm| sum.plus(vm.spec.resources));
-            if host.spec.capacity.minus(taken).holds(vm.spec.resources) {
-                let says = state.place(vm, &Reservations::new()).err().unwrap_or_default();
-                let says = says.into_iter().find(|(other, _)| other == node).map(|(_, reason)| reason);
-                let says = says.map(|reason| format!(" (it {reason})")).unwrap_or_default();
-                let (name, node) = (&vm.name, node.0);
-                return Err(format!("VM {name} waits, but host {node} has VMs with a lower priority{says}"));
-            }
-        }
-    }
-    Ok(())
+/// Whether the state has what a host offers. It ignores a capacity that was too small for the host's VMs.
+fn is_recorded(offers: &HostSpec, recorded: &HostSpec) -> bool {
+    let labels = recorded.labels.iter().filter(|(key, _)| !key.starts_with("blixard."));
+    let (new, old) = (offers.capacity, recorded.capacity);
+    let is_smaller = new.vcpus < old.vcpus || new.memory_mib < old.memory_mib;
+    offers.address == recorded.address && labels.eq(&offers.labels) && (new == old || is_smaller)
 }
 
 /// The phase with its reason, if it has one.
@@ -160,28 +230,10 @@ fn phase(vm: &Vm) -> String {
     }
 }
 
-/// Checks that nothing runs without an assignment. VMs on suspended hosts do not execute, and are left out.
-fn no_unassigned_run(
-    state: &State,
-    up: &BTreeSet<NodeId>,
-    runs: &SingleRun,
-    replay: &Replay,
-) -> Result<(), String> {
-    // A frozen VM waits until its host reaches the cluster.
-    let counts = |alive: &&Alive| !runs.is_frozen(alive.host) && (!alive.frozen || up.contains(&alive.host));
-    for alive in runs.alive().filter(counts) {
-        let mine = |vm: &&Arc<Vm>| vm.id == alive.run.vm;
-        let assigned = state.vms.values().find(mine).filter(|vm| vm.wanted == Wanted::Running);
-        if assigned.and_then(|vm| vm.assigned) != Some((alive.host, alive.run.epoch)) {
-            let vm = replay.name_of(alive.run.vm);
-            return Err(format!("{vm} runs on host {}, but is not assigned there", alive.host.0));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use blixard_node::command::{Action, Placement};
     use blixard_node::hypervisor::VmReport;
     use blixard_node::ids::{Epoch, Generation};
@@ -196,7 +248,11 @@ mod tests {
     const NODE: NodeId = NodeId(1);
 
     fn converged(core: &[&Cluster], up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
-        super::converged(core, up, runs, &Replay::default())
+        let offers = Cluster::new().state.hosts[&NODE].spec.clone();
+        let host = Up { level: Level::NEWEST, offers, assignments: Revision(u64::MAX), knows: Vec::new() };
+        let up = up.iter().map(|node| (*node, host.clone())).collect();
+        let first = super::missing(core, &up, runs, &Replay::default()).into_iter().next();
+        first.map_or(Ok(()), |missing| Err(missing.problem))
     }
 
     fn converges(cluster: &Cluster, runs: &SingleRun) -> Result<(), String> {
@@ -246,7 +302,7 @@ mod tests {
             Err("VM a is listed as running on host 1, but is not".into())
         );
         let gone = converged(&[&cluster], &BTreeSet::new(), &running(run));
-        assert_eq!(gone, Err("VM a is still assigned to host 1, which is down".into()));
+        assert_eq!(gone, Err("host 1 is silent".into()));
     }
 
     #[test]
@@ -349,7 +405,7 @@ mod tests {
         let nothing = SingleRun::default();
         assert_eq!(converges(&cluster, &nothing), Ok(()), "it is not wanted");
         Arc::make_mut(cluster.state.vms.get_mut(&named("a")).expect("there")).wanted = Wanted::Running;
-        assert_eq!(missing(&cluster, &nothing), "VM a has no host, although one has room");
+        assert_eq!(missing(&cluster, &nothing), "VM a waits, although host 1 has room");
         cluster.write(
             3,
             Write::CordonHost { node: NODE, cordoned: true, reason: String::new() },

@@ -92,6 +92,7 @@ impl Leases {
             | Fact::RunEnded { .. }
             | Fact::WrongSecrets { .. }
             | Fact::Executes { .. }
+            | Fact::Boots { .. }
             | Fact::Purged { .. }
             | Fact::UsesVolumes { .. }
             | Fact::Ordered { .. } => Ok(()),

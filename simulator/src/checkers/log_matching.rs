@@ -127,6 +127,9 @@ mod tests {
     }
 
     impl NodeView for Fake {
+        fn membership(&self) -> &blixard_node::stored::Membership {
+            unreachable!("the checker does not ask")
+        }
         fn level(&self) -> Level {
             Level::NEWEST
         }

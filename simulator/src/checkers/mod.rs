@@ -4,11 +4,14 @@
 //! has changed. Only the first violation is kept.
 
 mod access;
+mod answers;
 mod applied;
 mod artifacts;
 mod capacity;
 mod convergence;
+mod decisions;
 mod durability;
+mod duties;
 mod election;
 mod ends;
 mod feature_level;
@@ -16,26 +19,38 @@ mod fences;
 mod leases;
 pub mod linearizability;
 mod log_matching;
+mod membership;
+mod missing;
+mod model;
 mod placement;
+mod policies;
+mod reads;
 mod replay;
+mod replicas;
+mod requests;
 mod revisions;
 mod secrets;
 mod single_run;
-mod state_size;
 mod transitions;
 mod view;
 mod volumes;
 
 use std::collections::BTreeMap;
 
+use blixard_node::access::Caller;
+use blixard_node::codec::decode_command;
 use blixard_node::effects::Event;
-use blixard_node::ids::{NodeId, Revision, VmId};
+use blixard_node::ids::{NodeId, RequestId, Revision, Ticket, VmId};
+use blixard_node::input::Input;
 use blixard_node::key::Key;
 use blixard_node::level::Level;
-use blixard_node::request::{Reply, Request, Response};
-use blixard_node::spec::{Resources, VmName};
+use blixard_node::request::{Reply, Request, Response, Write};
+use blixard_node::spec::{Phase, Resources, VmName};
+use blixard_node::state::State;
 use blixard_node::time::{Duration, Time};
 
+pub(crate) use convergence::Up;
+pub(crate) use missing::{Missing, Overdue};
 pub use view::{LogView, NodeView};
 
 use crate::backends::hypervisor::Truth;
@@ -65,6 +80,11 @@ pub struct Checkers {
     ends: ends::Ends,
     fences: fences::Fences,
     feature_level: feature_level::FeatureLevel,
+    policies: policies::Policies,
+    requests: requests::Requests,
+    replicas: replicas::Replicas,
+    /// The duties of each node that leads.
+    duties: BTreeMap<NodeId, duties::Duties>,
     histories: BTreeMap<VmName, History>,
     /// The histories of VMs no longer begin with VMs that do not exist, so they are not checked.
     is_restored: bool,
@@ -109,6 +129,10 @@ impl Checkers {
             ends: ends::Ends::new(lease_ttl),
             fences: fences::Fences::default(),
             feature_level: feature_level::FeatureLevel::default(),
+            policies: policies::Policies::default(),
+            requests: requests::Requests::default(),
+            duties: BTreeMap::new(),
+            replicas: replicas::Replicas::default(),
             histories: BTreeMap::new(),
             is_restored: false,
             compared: 0,
@@ -127,6 +151,8 @@ impl Checkers {
         self.volumes = volumes::Volumes::default();
         self.artifacts = artifacts::Artifacts::default();
         self.feature_level = feature_level::FeatureLevel::default();
+        self.requests = requests::Requests::default();
+        self.replicas = replicas::Replicas::default();
         self.ends.forget();
         self.histories.clear();
         self.logs.clear();
@@ -169,6 +195,8 @@ impl Checkers {
         self.logs.remove(&node.id());
         self.look_at_log(at, node);
         self.replay.opened(node);
+        self.requests.opened(node.id());
+        self.policies.opened(node.id());
         let result = self.feature_level.opened(node);
         self.note(at, result);
     }
@@ -181,6 +209,7 @@ impl Checkers {
 
     /// `node` has completed a turn. This must be called before anything that the turn sent arrives.
     pub fn on_turn(&mut self, at: Time, node: &impl NodeView, events: &[Event]) {
+        let before = self.logs.get(&node.id()).copied();
         self.look_at_log(at, node);
         for event in events {
             let result = match event {
@@ -197,14 +226,88 @@ impl Checkers {
                     self.applied.restored(node.id(), *revision, *state_hash)
                 }
                 Event::Refused { reason } => self.replay.refused(node.id(), reason),
+                Event::LeaseExpired => {
+                    self.policies.lost_lease(node.id());
+                    Ok(())
+                }
                 _ => Ok(()),
             };
             self.note(at, result);
         }
+        let result = self.look_at_leader(at, node, before);
+        self.note(at, result);
         let moved =
             events.iter().any(|event| matches!(event, Event::Applied { .. } | Event::Restored { .. }));
+        if let Some(log) = node.log().filter(|_| moved) {
+            let result = self.replicas.advanced(node.id(), &log, node.membership());
+            self.note(at, result);
+        }
         let result = self.feature_level.turned(node, moved);
         self.note(at, result);
+    }
+
+    /// Checks what a leader has proposed in its turn, and what it has not.
+    fn look_at_leader(
+        &mut self,
+        at: Time,
+        node: &impl NodeView,
+        before: Option<LogView>,
+    ) -> Result<(), Finding> {
+        let Some(before) = before.filter(|before| before.is_leader) else { return Ok(()) };
+        let (Some(log), Some(state)) =
+            (node.log().filter(|log| log.is_leader && log.term == before.term), node.state())
+        else {
+            return Ok(());
+        };
+        // In other turns, the state has changed since the leader decided.
+        if log.applied == before.applied {
+            for index in before.last_index + 1..=log.last_index {
+                let Some(Ok(command)) = node.log_data(index).map(decode_command) else { continue };
+                decisions::check(state, &command.action).map_err(|found| found.nodes([node.id()]))?;
+            }
+        }
+        match self.duties.get_mut(&node.id()).filter(|_| log.applied == log.last_index) {
+            Some(duties) => duties.idle(at, node.id(), state, node.membership()),
+            None => Ok(()),
+        }
+    }
+
+    /// A heartbeat of `from` has reached the process of `node`.
+    pub(crate) fn on_heartbeat(&mut self, node: NodeId, from: NodeId) {
+        if let Some(duties) = self.duties.get_mut(&node) {
+            duties.heartbeat(from);
+        }
+    }
+
+    /// `node` was asked to transfer leadership. It may accept no proposals while that `takes`.
+    pub(crate) fn on_transfer(&mut self, node: NodeId, takes: Duration) {
+        self.duties.insert(node, duties::Duties::after_transfer(takes));
+    }
+
+    /// The hypervisor of `node` has told its agent something.
+    pub(crate) fn on_hypervisor(&mut self, at: Time, node: NodeId, input: &Input) {
+        self.policies.told(at, node, input);
+    }
+
+    /// A request has reached the process of `node`.
+    pub(crate) fn on_request(&mut self, node: NodeId, ticket: Ticket, caller: Caller, request: &Request) {
+        self.requests.arrived((node, ticket), caller, request, self.replay.revision().unwrap_or_default());
+    }
+
+    /// The process of `node` has answered a request.
+    pub(crate) fn on_reply(&mut self, at: Time, node: NodeId, ticket: Ticket, reply: &Reply) {
+        let result = self.requests.answered((node, ticket), reply, (&self.replay, &self.applied));
+        self.note(at, result);
+    }
+
+    /// The write that was applied `age` writes before the newest one.
+    pub(crate) fn applied_write(&self, age: usize) -> Option<(RequestId, &Write)> {
+        self.requests.applied_write(age)
+    }
+
+    /// The newest state of the cluster.
+    pub(crate) fn state(&self) -> Option<&State> {
+        self.replay.state()
     }
 
     fn look_at_log(&mut self, at: Time, node: &impl NodeView) {
@@ -223,6 +326,7 @@ impl Checkers {
 
     fn became_leader(&mut self, node: &impl NodeView, term: u64) -> Result<(), Finding> {
         self.election.became_leader(node.id(), term)?;
+        self.duties.insert(node.id(), duties::Duties::default());
         log_matching::leader_completeness(node, term, &self.applied)
     }
 
@@ -240,14 +344,31 @@ impl Checkers {
         if let Some(vm) = effect.updated {
             self.artifacts.updated(vm);
         }
-        for (vm, generation, exited) in effect.seen {
-            self.ends.changed(vm, generation, exited, at);
+        let Some(state) = self.replay.state() else { return Ok(()) };
+        if effect.has_gap {
+            self.policies.resync(state);
+        }
+        effect.gone.iter().for_each(|vm| self.policies.removed(*vm));
+        for vm in &effect.seen {
+            let exited = vm.phase == Phase::Exited && vm.observed_generation == vm.generation;
+            self.ends.changed(vm.id, vm.generation, exited && state.level >= Level::VM_ENDS, at);
+            self.policies.changed(state, vm)?;
+        }
+        if let Some((id, write, answer)) = effect.write {
+            self.requests.applied(id, &write, answer).map_err(|found| found.index(revision.0))?;
         }
         if let Some(host) = effect.lost {
             self.volumes.lost(host);
             leases::marked_lost(host, revision, &self.single_run, |vm| self.replay.is_pinned(vm))?;
         }
         effect.freed.iter().try_for_each(|freed| single_run::freed(*freed, revision, &self.single_run))
+    }
+
+    /// Whether a VM that needs no lease is assigned to `node`, even if it has not started yet.
+    #[must_use]
+    pub fn has_pinned_vms(&self, node: NodeId) -> bool {
+        let mut vms = self.replay.state().into_iter().flat_map(|state| state.vms.values());
+        vms.any(|vm| model::host_of(vm) == Some(node) && self.replay.is_pinned(vm.id))
     }
 
     /// `node` got the answer to a heartbeat: its lease lasts until `sent + ttl` on its own clock.
@@ -272,6 +393,10 @@ impl Checkers {
                 self.fences.take(truth),
                 self.capacity.take(truth),
                 secrets::take(truth),
+                // Hosts of the first cluster run VMs that the restored one does not know.
+                self.policies.take(truth).or_else(|found| {
+                    if self.replay.is_current() && !self.is_restored { Err(found) } else { Ok(()) }
+                }),
             ];
             results.into_iter().for_each(|result| self.note(truth.at, result));
         }
@@ -331,24 +456,27 @@ impl Checkers {
         }
     }
 
-    /// Whether the healed cluster has converged: it has a leader, one state, the feature level that all hosts
-    /// support, and every VM runs where it should. `up` are the hosts whose daemon runs, with their levels. The
-    /// check reads every VM, so do not call it after every event.
-    ///
-    /// # Errors
-    /// The first condition that is not met.
-    pub fn converged<N: NodeView>(&self, core: &[&N], up: &BTreeMap<NodeId, Level>) -> Result<(), String> {
-        convergence::converged(core, &up.keys().copied().collect(), &self.single_run, &self.replay)?;
-        if let Some(leader) = convergence::leader_of(core) {
-            self.feature_level.settled(leader, up)?;
+    /// The steps until the healed cluster has converged: it has a leader, one state, the feature level that all
+    /// hosts support, and every VM runs where it should. The check reads every VM, so do not call it after every
+    /// event.
+    pub(crate) fn missing<N: NodeView>(&self, core: &[&N], up: &BTreeMap<NodeId, Up>) -> Vec<Missing> {
+        let mut missing = convergence::missing(core, up, &self.single_run, &self.replay);
+        let Some((leader, state)) =
+            convergence::leader_of(core).and_then(|leader| Some((leader, leader.state()?)))
+        else {
+            return missing;
+        };
+        let members = up.keys().filter(|node| state.hosts.contains_key(node));
+        missing.extend(members.flat_map(|node| self.requests.unanswered(*node)));
+        let levels = up.iter().map(|(node, up)| (*node, up.level)).collect();
+        let level = self.feature_level.settled(leader, &levels).err();
+        missing.extend(level.map(|problem| Missing::new(problem, leader.id(), "update the feature levels")));
+        // A restored cluster leaves the volumes of VMs that were being deleted.
+        if missing.is_empty() && !self.replay.has_gaps() && !self.is_restored {
+            let left = self.volumes.removed(state, &self.replay).err();
+            missing.extend(left.map(|problem| Missing::new(problem, None, "remove that data")));
         }
-        match convergence::leader_of(core).and_then(NodeView::state) {
-            // A restored cluster leaves the volumes of VMs that were being deleted.
-            Some(state) if !self.replay.has_gaps() && !self.is_restored => {
-                self.volumes.removed(state, &self.replay)
-            }
-            _ => Ok(()),
-        }
+        missing
     }
 
     /// The end of the run: the cluster has converged, and the histories of all clients are complete.

@@ -8,7 +8,8 @@ use blixard_node::level::Level;
 use blixard_node::spec::{Phase, VmName};
 use blixard_node::state::{Host, State, Vm};
 
-use super::Finding;
+use super::model::limits;
+use super::{Finding, model};
 
 /// The assignment of a VM before a command.
 #[derive(Clone, Debug)]
@@ -23,15 +24,26 @@ pub(super) struct Seat {
     home: Option<NodeId>,
     /// The VM has filled the disk of its host.
     is_paused: bool,
+    /// The VM has no host, or its failover policy lets it leave a lost one.
+    is_free: bool,
 }
 
 /// The assignments of the VMs that a command may change.
 pub(super) fn seats(state: &State, names: &[VmName]) -> Vec<Seat> {
     let seat = |vm: &Vm| {
-        let home = vm.last_host.filter(|_| vm.spec.local_volume);
+        let (home, is_free) = (model::home(vm), vm.assigned.is_none() || model::needs_host(state, vm));
         let is_paused = vm.phase == Phase::Paused;
         let (assigned, receiver) = (vm.assigned, vm.receiver);
-        Seat { id: vm.id, name: vm.name.clone(), assigned, receiver, epoch: vm.epoch, home, is_paused }
+        Seat {
+            id: vm.id,
+            name: vm.name.clone(),
+            assigned,
+            receiver,
+            epoch: vm.epoch,
+            home,
+            is_paused,
+            is_free,
+        }
     };
     names.iter().filter_map(|name| state.vm(name)).map(seat).collect()
 }
@@ -50,6 +62,8 @@ pub(super) fn check(state: &State, revision: Revision, seats: &[Seat]) -> Result
             Some(format!("with epoch {}, which is not above {}", epoch.0, seat.epoch.0))
         } else if seat.is_paused && seat.assigned.is_some() {
             Some("whose disk it would fill, too".into())
+        } else if !seat.is_free && !is_live {
+            Some("although it has to stay on its host".into())
         } else {
             unfit(state, vm, node, seat.home.filter(|_| !is_live))
                 .or_else(|| too_near(state, vm, node, seats))
@@ -99,7 +113,10 @@ fn unfit(state: &State, vm: &Vm, node: NodeId, home: Option<NodeId>) -> Option<S
     let neighbours = state.vms.values().filter(|other| other.id != vm.id);
     let mut neighbours = neighbours.filter(|other| other.assigned.is_some_and(|(there, _)| there == node));
     if state.level >= Level::STATE_LIMITS {
-        let (bytes, max) = (vms_bytes(neighbours.clone()) + vm.host_bytes(), state.settings.host_bytes_max);
+        let (bytes, max) = (
+            neighbours.clone().map(|vm| bytes_of(vm)).sum::<u64>() + bytes_of(vm),
+            state.settings.host_bytes_max,
+        );
         if bytes > max {
             return Some(format!("where the specs of all VMs then take {bytes} of {max} bytes"));
         }
@@ -133,9 +150,8 @@ fn too_near(state: &State, vm: &Vm, node: NodeId, seats: &[Seat]) -> Option<Stri
     Some(format!("which is too near to VM {}", other.name))
 }
 
-/// Does not use the node's sum, which may contain the bug.
-fn vms_bytes<'a>(vms: impl Iterator<Item = &'a Arc<Vm>>) -> u64 {
-    vms.map(|vm| vm.host_bytes()).sum()
+fn bytes_of(vm: &Vm) -> u64 {
+    limits::VM_BYTES_ON_HOST + limits::size(&vm.spec)
 }
 
 #[cfg(test)]

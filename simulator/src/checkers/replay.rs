@@ -3,14 +3,16 @@
 //! effect, and the resources that the VMs of each host need.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use blixard_node::codec::decode_command;
 use blixard_node::command::{Action, Command};
 use blixard_node::ids::{Epoch, Generation, NodeId, RequestId, Revision, VmId};
 use blixard_node::level::Level;
 use blixard_node::request::{VmView, Write};
-use blixard_node::spec::{FailoverPolicy, Isolation, Phase, Resources, VmName, Wanted};
+use blixard_node::spec::{Phase, Resources, VmName, Wanted};
 use blixard_node::state::hash::hash_of;
+use blixard_node::state::sessions::Answer;
 use blixard_node::state::{Host, State, Vm};
 use blixard_node::time::WallMs;
 
@@ -19,7 +21,7 @@ use super::capacity::words;
 use super::secrets;
 use super::view::NodeView;
 use super::volumes::Deletion;
-use super::{Finding, placement, state_size, transitions};
+use super::{Finding, answers, model, placement, transitions};
 
 #[derive(Debug, Default)]
 pub(super) struct Replay {
@@ -34,6 +36,9 @@ pub(super) struct Replay {
     /// before applied entries, wrote a snapshot and crashed within a turn.
     opened: Option<Revision>,
     access: Access,
+    sessions: answers::Sessions,
+    /// The first state that was seen had sessions already.
+    began_late: bool,
 }
 
 /// A VM from `revision` on. `facts` is None if it does not exist.
@@ -138,8 +143,14 @@ pub(super) struct Effect {
     pub(super) deleted: Option<(VmId, Deletion)>,
     /// A VM got another spec.
     pub(super) updated: Option<VmId>,
-    /// The VMs that may have changed: the generation, and whether the VM has exited for good.
-    pub(super) seen: Vec<(VmId, Generation, bool)>,
+    /// The VMs that may have changed.
+    pub(super) seen: Vec<Arc<Vm>>,
+    /// The VMs that have disappeared.
+    pub(super) gone: Vec<VmId>,
+    /// A client's write, with its answer.
+    pub(super) write: Option<(RequestId, Write, Answer)>,
+    /// Entries were not seen, so anything may have changed.
+    pub(super) has_gap: bool,
     /// VMs that are no longer assigned to a host, and whether frozen runs may be left there.
     pub(super) freed: Vec<(VmId, NodeId, bool)>,
 }
@@ -171,6 +182,7 @@ impl Replay {
     }
 
     fn apply(&mut self, revision: Revision, command: &Command, state_hash: u64) -> Result<Effect, Finding> {
+        let is_complete = !self.has_gaps() && !self.began_late;
         let Some(state) = &mut self.state else { return Ok(Effect::default()) };
         let names = names_in(state, command);
         let doomed = doomed(state, command);
@@ -186,7 +198,10 @@ impl Replay {
             Action::Client { write: Write::MarkHostLost { node }, .. } if is_awaited(node) => Some(*node),
             _ => None,
         };
-        let size = state_size::before(state, command);
+        let write = match &command.action {
+            Action::Client { id, write, .. } => Some((*id, write, model::writes::answer(state, write))),
+            _ => None,
+        };
         let earlier = transitions::before(state, &names);
         let applied = state.apply(revision, command);
         let changed = generations(state) != old;
@@ -211,16 +226,24 @@ impl Replay {
         self.access.applied(state, command, changed)?;
         secrets::applied(command, revision)?;
         placement::check(state, revision, &seats)?;
-        state_size::check(state, revision, size)?;
+        let write = write.zip(applied.answer);
+        if let Some(((id, write, expected), answer)) = &write {
+            let wrong = |why| {
+                let message = format!("entry {} ({}) {why}", revision.0, transitions::words(command));
+                Finding::new("answers", message).index(revision.0)
+            };
+            answers::check(state, write, expected, answer).map_err(wrong)?;
+            if is_complete {
+                self.sessions.check(state, id.client).map_err(wrong)?;
+            }
+        }
+        let write = write.map(|((id, write, _), answer)| (id, write.clone(), answer));
         let freed = placement::freed(state, &seats);
-        let records_ends = state.level >= Level::VM_ENDS;
-        let seen = names.iter().filter_map(|name| state.vms.get(name)).map(|vm| {
-            let exited = vm.phase == Phase::Exited && vm.observed_generation == vm.generation;
-            (vm.id, vm.generation, exited && records_ends)
-        });
-        let seen = seen.collect();
+        let seen = names.iter().filter_map(|name| state.vms.get(name)).cloned().collect();
+        let gone = names.iter().zip(old).filter(|(name, _)| !state.vms.contains_key(name));
+        let gone = gone.filter_map(|(_, old)| Some(old?.0)).collect();
         self.note_versions(revision, names)?;
-        Ok(Effect { lost, deleted, updated, seen, freed })
+        Ok(Effect { lost, deleted, updated, seen, gone, freed, write, has_gap: false })
     }
 
     /// Continues with the state of `node`, because entries in between were not seen.
@@ -232,13 +255,14 @@ impl Replay {
         }
         let (revision, state) = (fresh.revision, fresh.clone());
         self.gaps.push((from, revision));
+        self.began_late |= !state.sessions.is_empty();
         self.hash = state.hash();
         self.access.resync(&state);
         let mut names: Vec<VmName> = self.versions.keys().cloned().collect();
         names.extend(state.vms.keys().filter(|name| !self.versions.contains_key(*name)).cloned());
         self.state = Some(state);
         self.note_versions(revision, names)?;
-        Ok(Effect::default())
+        Ok(Effect { has_gap: true, ..Effect::default() })
     }
 
     fn note_versions(&mut self, revision: Revision, names: Vec<VmName>) -> Result<(), Finding> {
@@ -292,14 +316,8 @@ impl Replay {
 
     /// Whether a VM never moves and may run without a lease.
     pub(super) fn is_pinned(&self, vm: VmId) -> bool {
-        let Some(state) = self.state.as_ref().filter(|state| state.level >= Level::PINNED) else {
-            return false;
-        };
-        state.vms.values().find(|one| one.id == vm).is_some_and(|vm| {
-            let waits = vm.spec.failover == FailoverPolicy::Wait || vm.spec.local_volume;
-            let stays = waits || vm.volumes_on.is_some();
-            stays && matches!(vm.spec.on_isolation, None | Some(Isolation::Run))
-        })
+        let Some(state) = &self.state else { return false };
+        state.vms.values().any(|one| one.id == vm && model::is_pinned(state, one))
     }
 
     /// Whether VMs stay with their volumes already.
@@ -363,6 +381,21 @@ impl Replay {
     /// Whether there are entries with unknown requests. Entries before the first known state do not count.
     pub(super) fn has_gaps(&self) -> bool {
         self.gaps.len() > 1
+    }
+
+    /// Whether all writes of the cluster were seen, up to the newest.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.has_gaps() && !self.began_late && self.is_current()
+    }
+
+    /// Whether no node is known to have a newer state.
+    pub(super) fn is_current(&self) -> bool {
+        self.state.is_some() && self.revision() >= self.opened
+    }
+
+    /// The newest state that was seen.
+    pub(super) fn state(&self) -> Option<&State> {
+        self.state.as_ref()
     }
 
     /// A VM in messages: by its name, if that was ever seen.
@@ -467,8 +500,8 @@ fn names_in(state: &State, command: &Command) -> Vec<VmName> {
         | Action::RecordVolumes { node, .. }
         | Action::MarkHostLost { node }
         | Action::MarkHostAvailable { node } => on_host(node).unwrap_or_default(),
+        Action::RaiseLevel { .. } => state.vms.keys().cloned().collect(),
         Action::DropHost { .. }
-        | Action::RaiseLevel { .. }
         | Action::ChangeKeyring(_)
         | Action::SetLease { .. }
         | Action::EndEarlierLeases => Vec::new(),

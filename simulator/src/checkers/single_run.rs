@@ -70,6 +70,7 @@ impl SingleRun {
             },
             Fact::DeadlineRaised { .. }
             | Fact::Executes { .. }
+            | Fact::Boots { .. }
             | Fact::UsesVolumes { .. }
             | Fact::WrongSecrets { .. }
             | Fact::Ordered { .. } => Ok(()),
@@ -104,7 +105,8 @@ impl SingleRun {
 
     /// Whether a run is alive on `host`, and not frozen.
     pub(super) fn runs(&self, host: NodeId, run: Run) -> bool {
-        self.on(host).any(|alive| alive.run == run && !alive.frozen)
+        let mut runs = self.alive.get(&run.vm).into_iter().flatten();
+        runs.any(|alive| alive.host == host && alive.run == run && !alive.frozen)
     }
 
     /// The runs that execute on `host`.

@@ -4,16 +4,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_node::command::{Action, Command, HostSpec};
-use blixard_node::error::RequestError;
-use blixard_node::ids::{Epoch, Incarnation, NodeId, Revision};
+use blixard_node::command::{Action, Command};
+use blixard_node::hypervisor::VmReport;
+use blixard_node::ids::{Incarnation, NodeId, Revision};
 use blixard_node::message::Assignment;
 use blixard_node::request::Write;
 use blixard_node::spec::{Phase, RestartPolicy, VmName, Wanted};
+use blixard_node::state::hash::hash_of;
 use blixard_node::state::sessions::Answer;
 use blixard_node::state::{Host, State, Vm};
 
 use super::Finding;
+use super::model::{hosts_of, should_run};
 use crate::workload::write_of;
 
 /// The part of a command that is about one VM.
@@ -39,10 +41,10 @@ enum Cause {
     Other,
 }
 
-/// What a command may change, as it was before.
+/// The VMs and hosts before a command.
 #[derive(Debug)]
 pub(super) struct Before {
-    vms: BTreeMap<VmName, Arc<Vm>>,
+    vms: Vec<Arc<Vm>>,
     hosts: BTreeMap<NodeId, HostFacts>,
     /// The assignments of the hosts that the command may concern.
     assignments: Vec<(NodeId, Vec<Assignment>)>,
@@ -50,7 +52,7 @@ pub(super) struct Before {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct HostFacts {
-    spec: HostSpec,
+    spec_hash: u64,
     incarnation: Incarnation,
     cordoned: bool,
     leaving: bool,
@@ -62,7 +64,7 @@ struct HostFacts {
 impl HostFacts {
     fn of(host: &Host) -> Self {
         Self {
-            spec: host.spec.clone(),
+            spec_hash: hash_of(&host.spec),
             incarnation: host.incarnation,
             cordoned: host.cordoned,
             leaving: host.leaving,
@@ -80,16 +82,10 @@ pub(super) fn before(state: &State, names: &[VmName]) -> Before {
     hosts.sort_unstable();
     hosts.dedup();
     Before {
-        vms: state.vms.clone(),
+        vms: state.vms.values().cloned().collect(),
         hosts: state.hosts.iter().map(|(node, host)| (*node, HostFacts::of(host))).collect(),
         assignments: hosts.into_iter().map(|node| (node, state.assignments(node))).collect(),
     }
-}
-
-/// The hosts that have something to do for a VM.
-fn hosts_of(vm: &Vm) -> impl Iterator<Item = NodeId> {
-    let seats = [vm.assigned, vm.receiver].into_iter().flatten().map(|(node, _)| node);
-    seats.chain(vm.purging.iter().copied())
 }
 
 /// Checks the step from `before` to `state`.
@@ -104,44 +100,56 @@ pub(super) fn check(
         Finding::new("transitions", format!("entry {} ({}) {what}", revision.0, words(command)))
             .index(revision.0)
     };
-    if let Some(Err(error)) = answer
-        && let Some(why) = unjustified(error, before, state)
-    {
-        return Err(wrong(format!("was refused with {}, {why}", error.code())));
-    }
     let is_refused = matches!(answer, Some(Err(_)));
-    for (name, old) in &before.vms {
-        let new = state.vms.get(name).filter(|new| new.id == old.id);
+    let changed = changed_vms(&before.vms, state);
+    for (old, new) in changed.iter().filter_map(|(old, new)| Some(((*old)?, *new))) {
+        let name = &old.name;
         let Some(new) = new else {
             let leaves = matches!(cause(command, old), Cause::Delete | Cause::Report | Cause::Host);
             if is_refused || !(leaves && (old.deleting || cause(command, old) == Cause::Delete)) {
-                return Err(wrong("removed a VM".into()).vm(old.id));
+                return Err(wrong("removed a VM".into()));
             }
             continue;
         };
-        if !Arc::ptr_eq(old, new)
-            && **old != **new
+        if old != new
             && let Some(why) =
                 if is_refused { Some("although it was refused".into()) } else { vm(command, old, new) }
         {
-            return Err(wrong(format!("changed VM {name}: {why}")).vm(old.id));
+            return Err(wrong(format!("changed VM {name}: {why}")));
         }
     }
-    for (name, new) in
-        state.vms.iter().filter(|(name, new)| before.vms.get(*name).is_none_or(|old| old.id != new.id))
-    {
+    for new in changed.iter().filter_map(|(old, new)| new.filter(|_| old.is_none())) {
+        let name = &new.name;
         let is_right = matches!(&command.action, Action::Client { write: Write::CreateVm { name: meant, spec }, .. }
             if meant == name && *spec == new.spec && new.id.0 == revision.0 && new.wanted == Wanted::Stopped
                 && new.assigned.is_none() && new.generation.0 == 1 && !new.deleting);
         if is_refused || !is_right {
-            return Err(wrong(format!("created VM {name} in another way than it was asked to")).vm(new.id));
+            return Err(wrong(format!("created VM {name} in another way than it was asked to")));
         }
     }
     hosts(before, state, command, is_refused).map_err(|(node, why)| wrong(why).nodes([node]))?;
-    unheard(before, state).map_or(Ok(()), |node| {
+    uninformed(before, state, &changed).map_or(Ok(()), |node| {
         Err(wrong(format!("changed the assignments of host {}, which cannot notice it", node.0))
             .nodes([node]))
     })
+}
+
+/// A VM before and after a command. None where it does not exist.
+type ChangedVm<'a> = (Option<&'a Vm>, Option<&'a Vm>);
+
+fn changed_vms<'a>(before: &'a [Arc<Vm>], state: &'a State) -> Vec<ChangedVm<'a>> {
+    let (mut old, mut changed) = (before.iter().peekable(), Vec::new());
+    for new in state.vms.values() {
+        if old.next_if(|old| Arc::ptr_eq(old, new)).is_some() {
+            continue;
+        }
+        while let Some(gone) = old.next_if(|old| old.name <= new.name && old.id != new.id) {
+            changed.push((Some(&**gone), None));
+        }
+        changed.push((old.next_if(|old| old.id == new.id).map(AsRef::as_ref), Some(&**new)));
+    }
+    changed.extend(old.map(|gone| (Some(&**gone), None)));
+    changed
 }
 
 /// The reason why `command` may change this VM.
@@ -165,7 +173,7 @@ fn cause(command: &Command, vm: &Vm) -> Cause {
             Cause::Assign
         }
         Action::MakeRoom { vms, .. } if vms.iter().any(|placement| placement.vm == vm.id) => Cause::MakeRoom,
-        Action::Report { node, reports } if reports.iter().any(|report| report.run.vm == vm.id) => {
+        Action::Report { node, reports } if reports.iter().any(|report| is_current(report, *node, vm)) => {
             on_host(node, Cause::Report)
         }
         Action::MarkHostLost { node } | Action::MarkHostAvailable { node } | Action::AddHost { node, .. } => {
@@ -175,6 +183,12 @@ fn cause(command: &Command, vm: &Vm) -> Cause {
         Action::RaiseLevel { .. } => Cause::Level,
         _ => Cause::Other,
     }
+}
+
+/// Whether a report is about the run that the VM has on this host.
+fn is_current(report: &VmReport, node: NodeId, vm: &Vm) -> bool {
+    let seat = [vm.assigned, vm.receiver].into_iter().flatten().find(|(host, _)| *host == node);
+    report.run.vm == vm.id && report.run.epoch == seat.map_or(vm.epoch, |(_, epoch)| epoch)
 }
 
 /// The first change of a VM that the command does not allow.
@@ -226,6 +240,16 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
             old.artifact.is_some() && new.artifact.is_some() && old.artifact != new.artifact,
             "another artifact",
         ),
+        (old.spec != new.spec && new.artifact.is_some(), "it keeps the artifact of its old spec"),
+        (
+            (&old.spec, old.wanted) != (&new.spec, new.wanted) && old.generation == new.generation,
+            "its generation stays",
+        ),
+        (cause == C::Start && should_run(old), "it should run already"),
+        (cause == C::Update && old.spec == new.spec, "it has this spec already"),
+        (starts && !should_run(new), "it gets a host, but should not run"),
+        (new.transitions.len() > 16, "it has too many events"),
+        (new.transitions.back().is_some_and(|last| last.phase != new.phase), "its last event is missing"),
         (!is_next(old.generation.0, new.generation.0), "its generation does not rise by one"),
         (!is_next(old.epoch.0, new.epoch.0), "its epoch does not rise by one"),
         (new.observed_generation < old.observed_generation, "it was seen at an older generation"),
@@ -280,8 +304,10 @@ fn hosts(
             (old.cordoned != new.cordoned && cordons != Some((*node, new.cordoned)), "its cordon"),
             (old.leaving != new.leaving && !(new.leaving && leaves == Some(*node)), "whether it leaves"),
             (!old.lost && new.lost && !is_lost, "it is lost"),
+            (is_lost && !new.lost, "it is not lost"),
+            (state.hosts[node].off && !new.lost, "it is available, but counts as off"),
             (old.lost && !new.lost && !is_back && !joins, "it is not lost any more"),
-            (old.spec != new.spec && !joins, "its address, capacity or labels"),
+            (old.spec_hash != new.spec_hash && !joins, "its address, capacity or labels"),
             (old.incarnation != new.incarnation && !joins, "its incarnation"),
             (old.volumes_hash != new.volumes_hash && !is_volumes(command, *node), "its volumes"),
             (new.assignments_revision < old.assignments_revision, "its assignments get older"),
@@ -292,7 +318,9 @@ fn hosts(
         }
     }
     match state.hosts.keys().find(|node| !before.hosts.contains_key(node)) {
-        Some(node) if reported != Some(*node) => Err((*node, format!("added host {}", node.0))),
+        Some(node) if reported != Some(*node) || state.removed.contains(node) => {
+            Err((*node, format!("added host {}", node.0)))
+        }
         _ => Ok(()),
     }
 }
@@ -302,7 +330,7 @@ fn is_volumes(command: &Command, node: NodeId) -> bool {
 }
 
 /// A host whose assignments have changed, but not their revision: it would never learn of that.
-fn unheard(before: &Before, state: &State) -> Option<NodeId> {
+fn uninformed(before: &Before, state: &State, vms: &[ChangedVm<'_>]) -> Option<NodeId> {
     let is_old =
         |node: &NodeId| state.hosts.get(node).is_some_and(|host| host.assignments_revision != state.revision);
     let changed = before.assignments.iter().filter(|(node, _)| is_old(node));
@@ -311,60 +339,15 @@ fn unheard(before: &Before, state: &State) -> Option<NodeId> {
     if let Some((node, _)) = changed.next() {
         return Some(*node);
     }
-    let seat = |vm: &Arc<Vm>| -> [Option<(NodeId, Epoch)>; 2] { [vm.assigned, vm.receiver] };
-    let is_new = |new: &&Arc<Vm>| before.vms.get(&new.name).is_none_or(|old| !Arc::ptr_eq(old, new));
-    let entered = state.vms.values().filter(is_new).flat_map(|new| {
-        let old = before.vms.get(&new.name).map(seat).unwrap_or_default();
-        seat(new).into_iter().flatten().filter(move |seat| !old.contains(&Some(*seat)))
+    let seats = |vm: Option<&Vm>| vm.map_or([None; 2], |vm| [vm.assigned, vm.receiver]);
+    let entered = vms.iter().flat_map(|(old, new)| {
+        seats(*new).into_iter().flatten().filter(move |seat| !seats(*old).contains(&Some(*seat)))
     });
     entered.map(|(node, _)| node).find(is_old)
 }
 
-/// Why the state does not justify an error.
-fn unjustified(error: &RequestError, before: &Before, state: &State) -> Option<&'static str> {
-    let vm = |name: &VmName| before.vms.get(name);
-    let (is_justified, why) = match error {
-        RequestError::VmNotFound { name } => (vm(name).is_none(), "although there is such a VM"),
-        RequestError::VmExists { name } => {
-            (vm(name).is_some_and(|vm| !vm.deleting), "although there is no such VM")
-        }
-        RequestError::VmDeleting { name } => {
-            (vm(name).is_some_and(|vm| vm.deleting), "although the VM is not being deleted")
-        }
-        RequestError::GenerationConflict { name, expected, actual } => {
-            let is_so = vm(name).is_some_and(|vm| vm.generation == *actual && expected != actual);
-            (is_so, "although the VM has that generation")
-        }
-        RequestError::VmNotStopped { name } => {
-            let runs = |vm: &Arc<Vm>| vm.wanted == Wanted::Running || vm.assigned.is_some();
-            (vm(name).is_some_and(runs), "although the VM is stopped")
-        }
-        RequestError::HostNotFound { node } => {
-            (!before.hosts.contains_key(node), "although there is such a host")
-        }
-        RequestError::HostBusy { node, .. } => {
-            let needs = |vm: &Arc<Vm>| {
-                hosts_of(vm).any(|host| host == *node)
-                    || vm.volumes_on == Some(*node)
-                    || vm.last_host == Some(*node)
-            };
-            (before.vms.values().any(needs), "although the host has nothing to do")
-        }
-        RequestError::LastHost { node } => {
-            let is_other = |(other, host): (&NodeId, &HostFacts)| other != node && !host.leaving;
-            (!before.hosts.iter().any(is_other), "although there are others")
-        }
-        RequestError::TooManyVms { max } => (before.vms.len() as u64 >= *max, "although there is room"),
-        RequestError::BelowLevel { level, needs, .. } => {
-            (*level == state.level && needs > level, "although the cluster has that level")
-        }
-        _ => return None,
-    };
-    (!is_justified).then_some(why)
-}
-
 /// The command, for messages.
-fn words(command: &Command) -> String {
+pub(super) fn words(command: &Command) -> String {
     match &command.action {
         Action::Client { write, .. } => {
             let (kind, vm) = write_of(write);

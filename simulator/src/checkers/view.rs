@@ -4,6 +4,7 @@ use blixard_node::Node;
 use blixard_node::ids::NodeId;
 use blixard_node::level::Level;
 use blixard_node::state::State;
+use blixard_node::stored::Membership;
 
 /// The consensus state of a node. All numbers but the term are log indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub trait NodeView {
     fn state(&self) -> Option<&State>;
     /// Whether `node` should have a replica, as far as this node knows. A demoted node keeps its old one.
     fn replicates_to(&self, node: NodeId) -> bool;
+    /// The voters and learners, as far as this node knows.
+    fn membership(&self) -> &Membership;
     /// Its feature level.
     fn level(&self) -> Level;
     /// Whether its agent has had a lease since the process opened its disk.
@@ -77,6 +80,10 @@ impl NodeView for Node {
         [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next]
             .iter()
             .any(|half| half.contains(&node))
+    }
+
+    fn membership(&self) -> &Membership {
+        self.membership()
     }
 
     fn level(&self) -> Level {

@@ -1,7 +1,9 @@
 //! The commands of `blixard-sim`, one in each file.
 
 pub(crate) mod diff;
+pub(crate) mod exhaust;
 pub(crate) mod explain;
+pub(crate) mod explore;
 mod files;
 pub(crate) mod history;
 mod overrides;

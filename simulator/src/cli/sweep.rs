@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use blixard_node::time::Duration;
-use blixard_sim::engine::probes::Probe;
+use blixard_sim::cluster::coverage;
 use blixard_sim::output::{self, exit};
 use blixard_sim::runner::sweep::{Checkpoint, Seeds, Shard, Source, Sweep};
 use blixard_sim::scenario;
@@ -59,9 +59,13 @@ struct Many {
     /// Run each seed twice and compare the traces.
     #[arg(long)]
     check_determinism: bool,
-    /// Return exit code 5 if a probe was never hit, even if nothing failed.
+    /// Return exit code 5 if a probe or a line of the coverage table was never reached, even if
+    /// nothing failed.
     #[arg(long)]
     require_probes: bool,
+    /// Write to this file in how many runs each request, error, spec field, setting and message occurred.
+    #[arg(long, value_name = "FILE")]
+    coverage: Option<PathBuf>,
     /// Print one line of JSON for each run and one for the totals, instead of the summary.
     #[arg(long, conflicts_with = "verbose")]
     json: bool,
@@ -154,7 +158,7 @@ impl Many {
 
 fn sweep(scenarios: Vec<(String, Source)>, args: &Many) -> Result<u8, String> {
     let sweep = args.sweep(scenarios)?;
-    if let Some(file) = &args.junit {
+    for file in args.junit.iter().chain(&args.coverage) {
         // Problems with the file should show before the sweep, not after it.
         files::create(file)?;
     }
@@ -194,6 +198,9 @@ fn sweep(scenarios: Vec<(String, Source)>, args: &Many) -> Result<u8, String> {
         let report = output::junit(&sweep, &at.totals)?;
         files::write(file, &report)?;
     }
+    if let Some(file) = &args.coverage {
+        files::write(file, &output::coverage_table(&at.totals, &coverage::all()))?;
+    }
     Ok(exit_code(&at, &stop_signal, args))
 }
 
@@ -205,9 +212,10 @@ fn exit_code(at: &Checkpoint, stop_signal: &StopSignal, args: &Many) -> u8 {
     if let Some(code) = stop_signal.exit_code() {
         return code;
     }
-    let missed = at.totals.never_hit();
-    if args.require_probes && !missed.is_empty() {
-        let names: Vec<&str> = missed.into_iter().map(Probe::name).collect();
+    let items = coverage::all().into_iter().filter(|item| at.totals.runs_with(*item) == 0);
+    let probes = at.totals.never_hit().into_iter().map(|probe| probe.name().to_owned());
+    let names: Vec<String> = probes.chain(items.map(|(group, name)| format!("{group} {name}"))).collect();
+    if args.require_probes && !names.is_empty() {
         print::tell(format_args!("--require-probes: no run hit {}", names.join(", ")));
         return exit::INCONCLUSIVE;
     }

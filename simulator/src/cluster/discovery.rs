@@ -6,7 +6,6 @@ use blixard_node::member::Member;
 use blixard_node::time::Duration;
 
 use super::{Cluster, ClusterEvent};
-use crate::backends::network::address;
 use crate::engine::{Event, Simulation};
 
 /// When a process first looks for members.
@@ -36,7 +35,9 @@ impl Simulation<'_, Cluster> {
         let reached =
             |other: &usize| !self.links.is_cut(number, *other) && !self.links.is_cut(*other, number);
         let found = (0..self.hosts.len()).filter(|other| *other != number).filter(is_member).filter(reached);
-        let members: Vec<_> = found.map(|other| Member::at(self.hosts[other].node, address(other))).collect();
+        let members: Vec<_> = found
+            .map(|other| Member::at(self.hosts[other].node, self.hosts[other].own.place.to_string()))
+            .collect();
         if let Some(process) = &mut self.hosts[number].process {
             process.push(Input::Discovered { members });
             self.wake(number);

@@ -53,6 +53,13 @@ impl Simulation<'_, Cluster> {
                 self.start_after(host, lasts);
                 host
             }
+            K::PowerOff => {
+                let host = self.dispensable_target(fault, rng)?;
+                self.lose_power(host);
+                self.ask_operator(Task::DeclareOff { node: self.hosts[host].node });
+                self.start_after(host, lasts);
+                host
+            }
             K::HostDead => {
                 let host = self.dispensable_target(fault, rng)?;
                 let node = self.hosts[host].node;
@@ -111,6 +118,20 @@ impl Simulation<'_, Cluster> {
                 return Some((0, None));
             }
             K::MoveVolumes => return self.begin_volume_move(lasts, &mut rng.effect).then_some((0, None)),
+            K::OddRequests => {
+                self.send_odd_requests(&mut rng.effect);
+                return Some((0, None));
+            }
+            K::Reconfigure => {
+                let host = self.target(fault, &mut rng.target).filter(|host| self.hosts[*host].is_up())?;
+                self.reconfigure(host, lasts, &mut rng.effect);
+                host
+            }
+            K::Drain => {
+                let host = self.target(fault, &mut rng.target)?;
+                self.drain(host, &mut rng.effect);
+                return Undo::Uncordon(self.hosts[host].node).after(1 << host);
+            }
             K::Upgrade => return self.upgrade(fault, lasts, rng),
             K::Impostor => return self.start_impostor(fault, rng),
             K::NewCluster => return self.begin_new_cluster(fault, lasts, rng),

@@ -1,5 +1,6 @@
 //! The cluster's part of a host: its backends, and the schedule of its process.
 
+use blixard_node::command::HostSpec;
 use blixard_node::ids::NodeId;
 use blixard_node::key::Key;
 use blixard_node::level::Level;
@@ -10,7 +11,7 @@ use super::Cluster;
 use super::trace_events::Shown;
 use crate::backends::disk::SimDisk;
 use crate::backends::hypervisor::{HostHypervisor, HypervisorHandle};
-use crate::backends::network::SimNetwork;
+use crate::backends::network::{Place, SimNetwork};
 use crate::engine::clock::SimClock;
 use crate::engine::{Host, NEVER};
 
@@ -35,6 +36,9 @@ pub(super) struct ClusterHost {
     /// The public key of the node.
     pub(super) key: Key,
     pub(super) presence: Presence,
+    pub(super) place: Place,
+    /// The address, the capacity and the labels that the next process announces.
+    pub(super) offers: HostSpec,
     pub(super) disk: SimDisk,
     pub(super) hypervisor: HostHypervisor,
     /// The feature level of the processes that start here.
@@ -88,6 +92,7 @@ impl ClusterHost {
     pub(super) fn new(
         node: NodeId,
         presence: Presence,
+        (place, offers): (Place, HostSpec),
         disk: SimDisk,
         hypervisor: HostHypervisor,
         level: Level,
@@ -95,6 +100,8 @@ impl ClusterHost {
         Self {
             key: private_key(node).public(),
             presence,
+            place,
+            offers,
             disk,
             hypervisor,
             level,

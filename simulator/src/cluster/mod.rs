@@ -1,6 +1,7 @@
 //! Blixard as the system under test: the production node, turn loop and store on simulated
 //! backends.
 
+pub mod coverage;
 pub mod damaged_messages;
 mod discovery;
 mod disk_corruption;
@@ -9,7 +10,9 @@ mod faulty_member;
 mod greedy_guests;
 mod host;
 mod impostor;
+mod maintenance;
 mod new_cluster;
+mod odd_requests;
 mod operator;
 mod people;
 mod probes;
@@ -113,6 +116,9 @@ struct Cluster {
     faulty_members: FaultyMembers,
     greedy_guests: GreedyGuests,
     volume_moves: VolumeMoves,
+    /// The number of unusual requests so far.
+    odd_requests: u64,
+    coverage: coverage::Coverage,
     /// The first report of a member about a message of a correct one.
     wrong_report: Option<Violation>,
     /// The newest log entry whose content is in the trace.

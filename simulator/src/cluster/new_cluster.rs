@@ -152,7 +152,8 @@ impl Simulation<'_, Cluster> {
             if !self.is_intact(node) {
                 let host = self.home_of(node).filter(|host| self.hosts[*host].node == node);
                 if let Some(host) = host
-                    && self.hosts[host].own.hypervisor.get().has_pinned_runs()
+                    && (self.hosts[host].own.hypervisor.get().has_pinned_runs()
+                        || self.system.checkers.has_pinned_vms(node))
                 {
                     self.lose_power(host);
                 }

@@ -33,6 +33,8 @@ pub(super) enum Task {
     Remove { node: NodeId, host: Option<usize> },
     /// Tells the cluster that a host is off.
     MarkLost { node: NodeId },
+    /// The same for a host that comes back. It stays off until the cluster has confirmed that.
+    DeclareOff { node: NodeId },
     /// Transfers leadership.
     TransferLeader { to: Option<NodeId> },
 }
@@ -73,6 +75,10 @@ impl Operator {
     pub(super) fn forget_member_changes(&mut self) {
         self.tasks
             .retain(|open| matches!(open.task, Task::Cordon { cordoned: false, .. } | Task::MarkLost { .. }));
+    }
+
+    pub(super) fn keeps_off(&self, node: NodeId) -> bool {
+        self.tasks.iter().any(|open| open.task == Task::DeclareOff { node })
     }
 
     pub(super) fn forget_all(&mut self) {
@@ -221,7 +227,9 @@ fn request_of(task: Task, (id, reason): (RequestId, &str)) -> (u64, u64, Request
             (what, node.0, Request::Write { id, write: Write::CordonHost { node, cordoned, reason } })
         }
         Task::Remove { node, .. } => (2, node.0, Request::Write { id, write: Write::RemoveHost { node } }),
-        Task::MarkLost { node } => (6, node.0, Request::Write { id, write: Write::MarkHostLost { node } }),
+        Task::MarkLost { node } | Task::DeclareOff { node } => {
+            (6, node.0, Request::Write { id, write: Write::MarkHostLost { node } })
+        }
         Task::TransferLeader { to } => (3, to.map_or(0, |to| to.0), Request::TransferLeader { to }),
     }
 }

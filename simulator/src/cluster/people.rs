@@ -187,9 +187,31 @@ impl Simulation<'_, Cluster> {
             if is_about_roles {
                 // The role ends while their requests are on the way.
                 self.change_vms(to);
+            } else {
+                self.ask_anything(to);
             }
         }
         self.plan_people();
+    }
+
+    /// Lets somebody try any request, whatever their role.
+    fn ask_anything(&mut self, to: NodeId) {
+        let mut rng = Rng::new(self.system.people.rng.u64(), 0);
+        let people = self.system.checkers.state().into_iter().flat_map(|state| state.people.iter());
+        let keys: Vec<Key> = people.map(|(_, person)| person.key).collect();
+        let Some(key) = rng.pick(&keys).copied() else { return };
+        let id = RequestId {
+            client: ClientId(rng.u64()),
+            sequence: 1,
+            born: self.system.checkers.newest_revision(),
+        };
+        let request = match self.odd_request(id, &mut rng) {
+            // A replica that is behind may not know yet that a role has ended.
+            Request::Read { read, .. } => Request::Read { read, consistency: Consistency::Linearizable },
+            Request::Backup { .. } => Request::Backup { from: id.born },
+            request => request,
+        };
+        self.ask_as_person(to, (Caller::Key(key), request));
     }
 
     fn ask_as_person(&mut self, to: NodeId, (caller, mut request): (Caller, Request)) {

@@ -49,7 +49,7 @@ impl Simulation<'_, Cluster> {
         if !matches!(host.own.presence, Presence::Member | Presence::Impostor) {
             return;
         }
-        if host.own.suspended {
+        if host.own.suspended || self.system.operator.keeps_off(host.node) {
             return self.start_after(number, Duration::from_millis(100));
         }
         // Crashes also hit a store while it is being created.
@@ -87,6 +87,7 @@ impl Simulation<'_, Cluster> {
                 if host.own.presence != Presence::Impostor && !self.system.left_behind.contains(&number) {
                     self.system.checkers.on_open(Time(self.now.get()), process.node());
                 }
+                self.system.checkers.on_host(host.node, host.own.offers.capacity);
                 host.process = Some(Box::new(process));
                 self.counts.starts += 1;
                 self.log(Kind::Started, Some(number), details);
@@ -285,6 +286,11 @@ impl Simulation<'_, Cluster> {
         latency + time_for(cost.bytes, disk.bytes_per_second)
     }
 
+    /// Whether the checkers of the log and of requests see the process on this host.
+    pub(super) fn is_followed(&self, number: usize) -> bool {
+        self.hosts[number].own.presence != Presence::Impostor && !self.is_left_behind(number)
+    }
+
     /// A turn has released its messages and answers.
     fn after_release(&mut self, number: usize, inputs: u64) {
         let now = self.now.get();
@@ -293,7 +299,7 @@ impl Simulation<'_, Cluster> {
         // count.
         let mut below_level = None;
         let is_impostor = self.hosts[number].own.presence == Presence::Impostor;
-        let is_followed = !is_impostor && !self.is_left_behind(number);
+        let is_followed = self.is_followed(number);
         if let Some(process) = &mut self.hosts[number].process {
             events.extend(process.take_events());
             below_level = events.iter().find_map(levels_if_below);
@@ -483,6 +489,7 @@ impl Simulation<'_, Cluster> {
         if let Some(process) = &mut host.process {
             process.push(blixard_node::input::Input::ShutDown);
         }
+        self.note_transfer(number);
         self.die_after(number, RETIRE_WITHIN);
         self.wake(number);
     }

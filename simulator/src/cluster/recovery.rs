@@ -2,9 +2,12 @@
 //! permanent. The core must elect a leader, commit, converge to one state, and have every wanted VM
 //! running.
 
+use std::collections::BTreeMap;
+
 use blixard_node::Node;
 use blixard_node::ids::NodeId;
 use blixard_node::level::Level;
+use blixard_node::request::{Request, Write};
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
 
@@ -13,13 +16,29 @@ use super::host::Presence;
 use super::process::End;
 use super::{Cluster, Members, setup};
 use crate::backends::disk::Loss;
+use crate::checkers::{Missing, Overdue, Up};
 use crate::engine::partitions::links_of;
 use crate::engine::{Ending, Simulation, streams};
 use crate::scenario::Outcome;
+use crate::trace::violation::{Finding, Violation};
 use crate::trace::wording::hosts;
+use crate::workload::{kind_of, write_of};
 
 /// How often the state of the core is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The most VMs that clients start and delete at the end.
+const CLEANED_MAX: usize = 16;
+
+/// A core that has to recover.
+struct Watch {
+    core: Vec<usize>,
+    /// The time limit, in true time.
+    end: u64,
+    /// The end of the log, as far as it was written before a leader could know which hosts were lost.
+    log_end: u64,
+    log_open_until: u64,
+}
 
 impl Simulation<'_, Cluster> {
     /// Heals a core and waits until it has recovered, at most until true time `end`.
@@ -32,46 +51,69 @@ impl Simulation<'_, Cluster> {
         if let Some(proof) = self.lost_quorum() {
             return self.without_a_quorum(proof);
         }
-        let mut log_end = self.system.checkers.log_end();
-        let log_open_until = self.now.get() + self.leader_check_interval().0;
         let core = self.choose_core(&mut rng);
         self.remove_outside_core(&core, &mut rng);
         self.move_all_hosts();
         self.heal_core(&core);
-        let mut probed = false;
-        // The time until which the core must stay recovered, and the number of VM runs started
-        // before.
-        let mut stays: Option<(u64, u64)> = None;
-        let lease = self.scenario.cluster.longest_lease() + self.scenario.cluster.kill_grace;
+        let mut watch = Watch {
+            log_end: self.system.checkers.log_end(),
+            log_open_until: self.now.get() + self.leader_check_interval().0,
+            core,
+            end,
+        };
+        self.recover_core(&mut watch).err().unwrap_or_else(|| self.conclude(&watch.core))
+    }
+
+    fn recover_core(&mut self, watch: &mut Watch) -> Result<(), Ending> {
+        self.converge(watch, Duration::ZERO)?;
+        // The core has a leader and is quiet. It must also serve requests.
+        self.probe();
+        // The running VMs must also survive the end of the leases they had.
+        self.converge(watch, self.scenario.cluster.longest_lease() + self.scenario.cluster.kill_grace)?;
+        if !self.scenario.workload.clean_up {
+            return Ok(());
+        }
+        let start = |name| Write::StartVm { name, generation: None };
+        let delete = |name| Write::DeleteVm { name, generation: None, keep_volumes: false };
+        for write in [start, delete] {
+            for name in self.vms_of_clients(|_| true).into_iter().take(CLEANED_MAX) {
+                self.write_once(write(name));
+            }
+            watch.end = self.now.get() + self.scenario.run.liveness.0;
+            self.converge(watch, Duration::ZERO)?;
+        }
+        Ok(())
+    }
+
+    /// Runs until the core has converged, and has then been quiet for `quiet_for`.
+    fn converge(&mut self, watch: &mut Watch, quiet_for: Duration) -> Result<(), Ending> {
+        let mut overdue = Overdue::default();
+        // The time until which the core must stay quiet, and the numbers of runs and entries before.
+        let mut quiet: Option<(u64, [u64; 2])> = None;
         loop {
-            let end = stays.map_or(end, |(until, _)| until.max(end));
-            let next = (self.now.get() + LOOK_EVERY.0).min(end);
-            self.run_until(next);
-            if next <= log_open_until {
-                log_end = self.system.checkers.log_end();
+            let end = quiet.map_or(watch.end, |(until, _)| until.max(watch.end));
+            let now = (self.now.get() + LOOK_EVERY.0).min(end).max(self.now.get());
+            self.run_until(now);
+            if now <= watch.log_open_until {
+                watch.log_end = self.system.checkers.log_end();
             }
             if self.has_failed() {
-                return (Outcome::Safety, None);
+                return Err((Outcome::Safety, None));
             }
-            let (now, runs) = (self.now.get(), self.system.checkers.checked().runs);
-            let not_recovered = match (self.not_recovered(&core), stays) {
-                (None, Some((_, before))) if runs > before => {
-                    Some(format!("{} VMs ended and started again without a fault", runs - before))
-                }
-                (not_recovered, _) => not_recovered,
-            };
-            match not_recovered {
-                None if !probed => {
-                    // The core has a leader and is quiet. It must also serve requests.
-                    probed = true;
-                    self.probe();
-                }
-                // The running VMs must also survive the end of the leases they had.
-                None if stays.is_none() => stays = Some((now + lease.0, runs)),
-                None if stays.is_some_and(|(until, _)| now >= until) => return self.conclude(&core),
+            let work = [self.system.checkers.checked().runs, self.system.checkers.newest_revision().0];
+            let mut missing = self.missing(&watch.core);
+            if let Some((_, before)) = quiet.filter(|(_, before)| *before != work) {
+                let (runs, entries) = (work[0] - before[0], work[1] - before[1]);
+                let problem =
+                    format!("{runs} VMs started and {entries} entries were written without a fault");
+                missing.push(Missing::new(problem, None, "become quiet"));
+            }
+            overdue.look(self.true_time(), &missing);
+            match overdue.finding(&missing) {
+                Some(finding) if now >= watch.end => return Err(self.give_up(finding, watch.log_end)),
+                Some(_) => quiet = None,
+                None if now >= quiet.get_or_insert((now + quiet_for.0, work)).0 => return Ok(()),
                 None => {}
-                Some(missing) if now >= end => return self.give_up(missing, log_end),
-                Some(_) => stays = None,
             }
         }
     }
@@ -96,6 +138,7 @@ impl Simulation<'_, Cluster> {
         let now = self.true_time();
         let hosts = core.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let nodes = replicas(hosts.map(|process| process.node()).collect());
+        nodes.iter().for_each(|node| node.check());
         let undecided = self.system.checkers.finish(now, &nodes).err();
         if !self.has_failed()
             && let Some(violation) = self.system.wrong_report.take()
@@ -113,7 +156,7 @@ impl Simulation<'_, Cluster> {
 
     /// How long a leader may count on a voter after its last message. raft-rs checks once in an
     /// election timeout which voters it has received messages from since the last check.
-    fn leader_check_interval(&self) -> Duration {
+    pub(super) fn leader_check_interval(&self) -> Duration {
         let cluster = &self.scenario.cluster;
         let drift = self.scenario.clock.drift_ppm * cluster.election_ticks * cluster.tick.0 / 1_000_000;
         Duration(2 * (cluster.election_ticks * cluster.tick.0 + drift))
@@ -125,7 +168,7 @@ impl Simulation<'_, Cluster> {
     /// when the core was chosen, or began before its leader could know which hosts were lost, too
     /// many voters may have been lost: the run is inconclusive. A change that the core began later
     /// is no excuse.
-    fn give_up(&mut self, missing: String, log_end: u64) -> Ending {
+    fn give_up(&mut self, finding: Finding, log_end: u64) -> Ending {
         self.close_histories();
         let now = self.true_time();
         // It no longer matters whether the check of a history was undecided.
@@ -142,7 +185,8 @@ impl Simulation<'_, Cluster> {
                 Some(format!("{proof}; they became voters in entry {at}, before the faults ended")),
             );
         }
-        self.fail("liveness", missing);
+        let Finding { property, message, subjects } = finding;
+        self.fail_with(Violation { property, message, at: now, subjects: *subjects });
         (Outcome::Liveness, None)
     }
 
@@ -154,7 +198,7 @@ impl Simulation<'_, Cluster> {
 
     fn probe(&mut self) {
         let mut output = std::mem::take(&mut self.system.scratch.output);
-        self.system.clients.probe(self.true_time(), &self.system.askable, &mut output);
+        self.system.clients.probe(self.true_time(), &self.askable_members(), &mut output);
         self.take_output(output);
     }
 
@@ -219,7 +263,7 @@ impl Simulation<'_, Cluster> {
         nodes.iter().filter(|node| hosts.iter().any(|host| self.hosts[*host].node == **node)).count()
     }
 
-    /// Powers off or isolates the hosts outside the core, permanently.
+    /// Powers off or isolates the hosts outside the core, permanently. Some can still send, but not receive.
     fn remove_outside_core(&mut self, core: &[usize], rng: &mut Rng) {
         for outside in self.present() {
             if core.contains(&outside) {
@@ -229,7 +273,10 @@ impl Simulation<'_, Cluster> {
             if dead || self.system.left_behind.remove(&outside) {
                 self.lose_power(outside);
             } else {
-                let pairs = links_of(outside, 0..self.hosts.len());
+                let mut pairs = links_of(outside, 0..self.hosts.len());
+                if rng.ratio(1, 2) {
+                    pairs.retain(|(_, to)| *to == outside);
+                }
                 pairs.iter().for_each(|(from, to)| self.links.cut(*from, *to));
                 self.trace_cut(0, &pairs);
             }
@@ -282,17 +329,43 @@ impl Simulation<'_, Cluster> {
         self.hosts[number].own.level < Level::KEYS && self.nodes(core).into_iter().any(asks)
     }
 
-    /// The first reason why the core has not recovered yet.
-    fn not_recovered(&self, core: &[usize]) -> Option<String> {
-        if let Some(down) = core.iter().find(|host| !self.hosts[**host].is_up()) {
-            return Some(format!("host {} is down", self.hosts[*down].node.0));
+    /// The steps until the core has recovered.
+    fn missing(&self, core: &[usize]) -> Vec<Missing> {
+        let mut up = BTreeMap::new();
+        for host in core.iter().map(|host| &self.hosts[*host]) {
+            let Some(process) = &host.process else {
+                return vec![Missing::new(
+                    format!("host {} is down", host.node.0),
+                    host.node,
+                    "start its daemon",
+                )];
+            };
+            let assignments = process.node().assignments_revision();
+            let knows = process.node().members().iter().map(|member| member.node).collect();
+            up.insert(
+                host.node,
+                Up { level: host.own.level, offers: host.own.offers.clone(), assignments, knows },
+            );
         }
-        if self.system.clients.busy() > 0 {
-            return Some(format!("{} clients are still waiting for an answer", self.system.clients.busy()));
-        }
-        let level_of = |host: &usize| (self.hosts[*host].node, self.hosts[*host].own.level);
-        let up = core.iter().map(level_of).collect();
-        self.system.checkers.converged(&replicas(self.nodes(core)), &up).err()
+        let mut missing = self.system.checkers.missing(&replicas(self.nodes(core)), &up);
+        missing.extend(replicas(self.nodes(core)).into_iter().filter_map(|node| self.missing_snapshot(node)));
+        missing.extend(self.system.clients.waiting().map(|(request, node)| {
+            let vm = if let Request::Write { write, .. } = request { write_of(write).1 } else { None };
+            let about = vm.map(|name| format!(" for VM {name}")).unwrap_or_default();
+            let step = format!("give a final answer to the request \"{}\"{about}", kind_of(request));
+            Missing::new("a client is still waiting", node, step)
+        }));
+        missing
+    }
+
+    /// Voters take their snapshots at different times, so each may wait longer than the setting says.
+    fn missing_snapshot(&self, node: &Node) -> Option<Missing> {
+        let (log, cluster) = (node.consensus(), &self.scenario.cluster);
+        let entries = log.applied.saturating_sub(log.first_index);
+        (entries > cluster.keep_entries.saturating_add(2 * cluster.snapshot_every)).then(|| {
+            let problem = format!("host {} keeps {entries} applied entries", node.id().0);
+            Missing::new(problem, node.id(), format!("compact its log after entry {}", log.first_index))
+        })
     }
 
     fn nodes(&self, core: &[usize]) -> Vec<&Node> {

@@ -14,6 +14,7 @@ impl Simulation<'_, Cluster> {
                 *report.hypervisor.entry(name).or_default() += count;
             }
         }
+        self.counts.reached = self.system.coverage.items();
         report.operations.clone_from(self.system.clients.counts());
         report.schedule.operations = self.system.clients.recorded().to_vec();
     }

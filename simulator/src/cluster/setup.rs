@@ -12,13 +12,14 @@ use blixard_node::rng::Rng;
 use blixard_node::spec::Resources;
 use blixard_node::time::{Duration, Time};
 
+use super::coverage::Coverage;
 use super::faulty_member::FaultyMembers;
 use super::host::{ClusterHost, Presence, private_key};
 use super::people::People;
 use super::{Cluster, Members, Scratch, operator, probes};
 use crate::backends::disk::{Engine, SimDisk};
 use crate::backends::hypervisor::{HostHypervisor, HypervisorFaults};
-use crate::backends::network::address;
+use crate::backends::network::Place;
 use crate::checkers::Checkers;
 use crate::engine::clock::SimClock;
 use crate::engine::{NEVER, Phase, Simulation, streams};
@@ -55,6 +56,8 @@ impl Cluster {
             faulty_members: FaultyMembers::default(),
             greedy_guests: Default::default(),
             volume_moves: Default::default(),
+            odd_requests: 0,
+            coverage: Coverage::new(&settings),
             wrong_report: None,
             decided: 0,
             last_runs: probes::LastRuns::default(),
@@ -82,7 +85,8 @@ impl Simulation<'_, Cluster> {
             let node = self.new_node(number);
             let disk = SimDisk::new(self.engine(), format!("host-{}", number + 1));
             let hypervisor = self.new_hypervisor(number, node, &clock);
-            self.add_host(node, clock, ClusterHost::new(node, presence, disk, hypervisor, level));
+            let offer = (Place::of(number), self.first_offer(number));
+            self.add_host(node, clock, ClusterHost::new(node, presence, offer, disk, hypervisor, level));
         }
     }
 
@@ -91,7 +95,6 @@ impl Simulation<'_, Cluster> {
         let node = NodeId(self.system.homes.len() as u64);
         self.system.homes.push(Some(host));
         self.log(Kind::Home, Some(host), [node.0]);
-        self.system.checkers.on_host(node, self.capacity());
         node
     }
 
@@ -116,9 +119,16 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    fn capacity(&self) -> Resources {
+    fn first_offer(&self, host: usize) -> HostSpec {
         let cluster = &self.scenario.cluster;
-        Resources { vcpus: cluster.host_vcpus as u32, memory_mib: cluster.host_memory_mib }
+        HostSpec {
+            address: Place::of(host).to_string(),
+            capacity: Resources { vcpus: cluster.host_vcpus as u32, memory_mib: cluster.host_memory_mib },
+            labels: BTreeMap::from([
+                ("hypervisor.sim".into(), "true".into()),
+                (ZONE.into(), (host % 2).to_string()),
+            ]),
+        }
     }
 
     /// Bootstraps the first node, and starts the processes of all members.
@@ -158,22 +168,14 @@ impl Simulation<'_, Cluster> {
             _ => self.hosts[*other].own.presence == Presence::Member && !self.is_left_behind(*other),
         };
         let peers = (0..self.hosts.len()).filter(|other| self.hosts[*other].node != host.node).filter(known);
-        let spec = HostSpec {
-            address: address(number),
-            capacity: self.capacity(),
-            labels: BTreeMap::from([
-                ("hypervisor.sim".into(), "true".into()),
-                (ZONE.into(), (number % 2).to_string()),
-            ]),
-        };
         NodeConfig {
             id: host.node,
-            host: spec.with_key(self.key(number)),
+            host: host.own.offers.clone().with_key(self.key(number)),
             private_key: private_key(host.node),
             peers: peers
                 .map(|other| Member {
                     key: self.key(other),
-                    ..Member::at(self.hosts[other].node, address(other))
+                    ..Member::at(self.hosts[other].node, self.hosts[other].own.place.to_string())
                 })
                 .collect(),
             cluster: self.system.is_restored.then_some(self.system.cluster_id),
@@ -227,6 +229,8 @@ fn settings(scenario: &Scenario) -> Settings {
         answers_max: cluster.answers_max,
         specs_bytes_max: cluster.specs_bytes_max,
         host_bytes_max: cluster.host_bytes_max,
+        vms_max: cluster.vms_max,
+        changes_max: cluster.changes_max,
         ..Settings::default()
     }
 }

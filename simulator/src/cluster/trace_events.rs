@@ -172,7 +172,7 @@ impl Simulation<'_, Cluster> {
                 self.log(Kind::Ordered, host, [order as u64, op.0, vm, epoch]);
             }
             // The violation names the run.
-            Fact::WrongSecrets { .. } => {}
+            Fact::WrongSecrets { .. } | Fact::Boots { .. } => {}
             Fact::Frozen => self.log(Kind::Frozen, host, []),
             Fact::Thawed => self.log(Kind::Thawed, host, []),
             Fact::Rebooted => self.log(Kind::Rebooted, host, []),

@@ -8,12 +8,14 @@ use blixard_node::input::Input;
 use blixard_node::key::Credentials;
 use blixard_node::member::Peer;
 use blixard_node::message::{Body, Message};
-use blixard_node::request::{Reply, Request, Response};
+use blixard_node::request::{Reply, Request, Response, Write};
+use blixard_node::spec::VmName;
+use blixard_node::state::Vm;
 use blixard_node::time::Duration;
 
 use super::{Cluster, ClusterEvent, trace_values};
 use crate::backends::hypervisor::{Fact, Parcel};
-use crate::backends::network::Sent;
+use crate::backends::network::{Place, Sent};
 use crate::engine::network::Fate;
 use crate::engine::probes::ClusterProbe;
 use crate::engine::{Event, MessageLoss, NEVER, Simulation};
@@ -39,7 +41,13 @@ impl Simulation<'_, Cluster> {
         let Some(process) = &mut self.hosts[number].process else { return 0 };
         let mut outbox = process.network().take();
         let count = outbox.len() as u64;
-        for Sent { to, host, message } in outbox.drain(..) {
+        for Sent { to, place, message } in outbox.drain(..) {
+            let listens =
+                |place: &Place| self.hosts.get(place.host).is_some_and(|host| host.own.place == *place);
+            let host = place.filter(listens).map(|place| place.host);
+            if let (Some(place), None, Some(process)) = (place, host, &mut self.hosts[number].process) {
+                process.network().gone(place);
+            }
             self.send(number, to, host, message);
         }
         if let Some(process) = &mut self.hosts[number].process {
@@ -71,9 +79,10 @@ impl Simulation<'_, Cluster> {
         // Every member invites every host. Nobody gets an invite of a cluster that was left behind.
         let invited_by = self.key(number).filter(|_| !self.is_left_behind(number));
         let credentials = Credentials { key: self.key(from), invited_by };
+        let place = self.hosts[from].own.place;
         let Some(process) = self.hosts[number].process.as_mut() else { return };
         let peer = Peer { node: message.from, incarnation: message.incarnation };
-        process.network().connected(peer, from, credentials.key);
+        process.network().connected(peer, place, credentials.key);
         let mut granted = None;
         let is_damaged = self.system.faulty_members.sent(id);
         if let Some(damaged) = self.system.faulty_members.on([from, number]).filter(|_| !is_damaged) {
@@ -90,6 +99,16 @@ impl Simulation<'_, Cluster> {
             let numbers = [id, message.from.0, ack.sent.0, until.0, ack.revision.0, count];
             granted = (ack.ttl > Duration::ZERO).then_some(numbers);
         }
+        if !is_damaged {
+            self.system.coverage.message(kind);
+        }
+        match &message.body {
+            Body::Heartbeat(_) => self.system.checkers.on_heartbeat(to, message.from),
+            Body::Forward { request, .. } if matches!(**request, Request::TransferLeader { .. }) => {
+                self.note_transfer(number);
+            }
+            _ => {}
+        }
         self.trigger_by_message(&message, number);
         let Some(process) = self.hosts[number].process.as_mut() else { return };
         let details = [id, message.from.0, kind, term, index, count, commit];
@@ -103,6 +122,12 @@ impl Simulation<'_, Cluster> {
             self.log(Kind::Granted, Some(number), granted);
         }
         self.wake(number);
+    }
+
+    /// The process on a host was asked to transfer leadership.
+    pub(super) fn note_transfer(&mut self, number: usize) {
+        let takes = self.leader_check_interval();
+        self.system.checkers.on_transfer(self.hosts[number].node, takes);
     }
 
     /// The process on a host has ended, and the kernel closes its connections. Only hosts that are not cut
@@ -172,6 +197,27 @@ impl Simulation<'_, Cluster> {
         self.plan_clients();
     }
 
+    /// The names of the VMs that the clients use, and that are `meant`.
+    pub(super) fn vms_of_clients(&self, meant: impl Fn(&Vm) -> bool) -> Vec<VmName> {
+        let vms = self.system.checkers.state().into_iter().flat_map(|state| state.vms.values());
+        vms.filter(|vm| vm.name.as_str().starts_with("vm-") && meant(vm)).map(|vm| vm.name.clone()).collect()
+    }
+
+    /// The nodes that clients ask, without those that the cluster has removed.
+    pub(super) fn askable_members(&self) -> Vec<NodeId> {
+        let hosts = self.system.checkers.state().map(|state| &state.hosts);
+        let stays = |node: &NodeId| hosts.and_then(|hosts| hosts.get(node)).is_some_and(|host| !host.leaving);
+        self.system.askable.iter().copied().filter(stays).collect()
+    }
+
+    /// Lets an additional client send a write.
+    pub(super) fn write_once(&mut self, write: Write) {
+        let Some(node) = self.askable_members().pop() else { return };
+        let mut output = std::mem::take(&mut self.system.scratch.output);
+        self.system.clients.write_once(self.true_time(), node, write, &mut output);
+        self.take_output(output);
+    }
+
     /// Sometimes replaces the node that a client asks by one that no longer exists.
     fn maybe_ask_removed_node(&mut self, call: &mut workload::Call) {
         if !self.rare_events.fires(RareEvent::ClientAsksRemovedNode, 0) {
@@ -201,6 +247,10 @@ impl Simulation<'_, Cluster> {
     }
 
     pub(super) fn on_request(&mut self, number: usize, to: NodeId, ticket: Ticket, request: Box<Request>) {
+        if matches!(*request, Request::TransferLeader { .. }) {
+            self.note_transfer(number);
+        }
+        let is_followed = self.is_followed(number);
         let host = &mut self.hosts[number];
         if host.own.suspended {
             return;
@@ -212,6 +262,10 @@ impl Simulation<'_, Cluster> {
         };
         if process.inbox_len() < INBOX_MAX {
             let caller = self.system.people.caller(ticket).unwrap_or(Caller::root(to));
+            self.system.coverage.request(&request);
+            if is_followed {
+                self.system.checkers.on_request(to, ticket, caller, &request);
+            }
             process.push(Input::Request { ticket, caller, request });
             self.log(Kind::Requested, Some(number), [ticket.0]);
             self.wake(number);
@@ -223,6 +277,10 @@ impl Simulation<'_, Cluster> {
         let mut replies = std::mem::take(&mut self.system.scratch.replies);
         replies.extend(process.take_replies());
         for (ticket, reply) in replies.drain(..) {
+            self.system.coverage.reply(&reply);
+            if self.is_followed(number) {
+                self.system.checkers.on_reply(self.true_time(), self.hosts[number].node, ticket, &reply);
+            }
             let revision = revision_of(&reply).map_or(0, |revision| revision.0);
             self.log(Kind::Answered, Some(number), [ticket.0, u64::from(reply.is_err()), revision]);
             if matches!(reply, Ok(Response::Written { .. })) {
@@ -303,6 +361,9 @@ impl Simulation<'_, Cluster> {
         let any = !inputs.is_empty();
         for input in inputs.drain(..) {
             self.log(Kind::Hypervisor, Some(number), hypervisor_details(&input));
+            if self.is_followed(number) {
+                self.system.checkers.on_hypervisor(now, self.hosts[number].node, &input);
+            }
             if let Some(process) = &mut self.hosts[number].process {
                 process.push(input);
             }

@@ -1,4 +1,4 @@
-//! Operators who move VMs with their volumes, as `blixard vm move --copy-volumes` does. Several of them may
+//! Operators who move VMs with their volumes, as `blixard vm move` does. Several of them may
 //! work on one VM at the same time, and others restart it meanwhile.
 
 use std::collections::BTreeMap;

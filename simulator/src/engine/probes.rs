@@ -107,11 +107,11 @@ impl Probe {
     }
 }
 
-/// A set of probes.
+/// How often each probe was hit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Probes {
     node: NodeProbes,
-    cluster: u64,
+    cluster: [u16; ClusterProbe::ALL.len()],
 }
 
 impl Probes {
@@ -119,16 +119,25 @@ impl Probes {
     pub fn hit(&mut self, probe: Probe) {
         match probe {
             Probe::Node(probe) => self.node.hit(probe),
-            Probe::Cluster(probe) => self.cluster |= 1 << probe as u32,
+            Probe::Cluster(probe) => {
+                let count = &mut self.cluster[probe as usize];
+                *count = count.saturating_add(1);
+            }
         }
     }
 
     /// Whether the probe was hit.
     #[must_use]
     pub fn has(&self, probe: Probe) -> bool {
+        self.count(probe) > 0
+    }
+
+    /// How often the probe was hit, up to 65,535.
+    #[must_use]
+    pub fn count(&self, probe: Probe) -> u16 {
         match probe {
-            Probe::Node(probe) => self.node.has(probe),
-            Probe::Cluster(probe) => self.cluster & (1 << probe as u32) != 0,
+            Probe::Node(probe) => self.node.count(probe),
+            Probe::Cluster(probe) => self.cluster[probe as usize],
         }
     }
 
@@ -153,7 +162,6 @@ mod tests {
     fn probes_have_unique_names_and_indices() {
         let names: BTreeSet<&str> = Probe::ALL.iter().map(|probe| probe.name()).collect();
         assert_eq!(names.len(), Probe::ALL.len());
-        assert!(ClusterProbe::ALL.len() <= 64, "they are kept as bits");
         for probe in Probe::ALL {
             let mut probes = Probes::default();
             probes.hit(*probe);

@@ -1,15 +1,19 @@
 //! The report of a run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::time::Time;
 
+use super::panics::Caught;
 use super::probes::Probes;
 use super::run_timeout::Cancelled;
 use crate::scenario::Outcome;
 use crate::scenario::schedule::Schedule;
 use crate::trace::file::{End, RecordedViolation};
 use crate::trace::violation::{Subjects, Violation};
+
+/// A part of a system's interface with its group, such as `("error", "BLX-VM-001")`.
+pub type Item = (&'static str, &'static str);
 
 /// The counters of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,6 +58,8 @@ pub struct Counts {
     pub buggify: BTreeMap<&'static str, u64>,
     /// The probes that were hit.
     pub probes: Probes,
+    /// The parts of the system's interface that occurred.
+    pub reached: BTreeSet<Item>,
 }
 
 /// The result of a run.
@@ -117,7 +123,8 @@ impl Report {
     }
 
     /// The report of a run that panicked outside its nodes. Nothing else is known about it.
-    pub(crate) fn of_panic(scenario: &str, seed: u64, message: String) -> Self {
+    pub(crate) fn of_panic(scenario: &str, seed: u64, panic: &Caught) -> Self {
+        let message = format!("the simulator panicked at {}: {}", panic.place, panic.message);
         let (at, subjects) = (Time(0), Subjects::default());
         Self {
             seed,

@@ -1,6 +1,7 @@
-//! A healed cluster that did not recover: for each host, its state, its leader, and the last entry it applied.
+//! A step that never came: since when it is due, and what the hosts concerned did instead.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use super::panics::{role_words, start_words};
 use super::placements::is_about_host;
@@ -13,8 +14,14 @@ use crate::trace::{Entry, Kind};
 pub(super) fn explain(trace: &TraceIndex<'_>, violation: &RecordedViolation, steps: &mut Steps) {
     let end = trace.end_of(violation.at);
     let healed = |entry: &Entry| entry.kind == Kind::Phase && entry.is("what", "liveness");
-    let Some(healed) = trace.first(0..end, healed) else { return };
-    steps.core(healed, "all faults ended; hosts outside the core stay down or unreachable");
+    if let Some(healed) = trace.first(0..end, healed) {
+        steps.core(healed, "all faults ended; hosts outside the core stay down or unreachable");
+    }
+    if let Some((step, since)) = due_step(&violation.message) {
+        let due = trace.end_of(since);
+        steps.core(due.saturating_sub(1), format!("due from here on, and never done: {step}"));
+        add_attempts(trace, steps, &mentioned(&violation.message).0, due..end);
+    }
     if trace.leaders_at(end).is_empty()
         && let Some(leads) = trace.last(0..end, |entry| entry.kind == Kind::Leads)
     {
@@ -22,13 +29,49 @@ pub(super) fn explain(trace: &TraceIndex<'_>, violation: &RecordedViolation, ste
         steps.core(leads, format!("host {node} became leader of term {term}, the last one"));
     }
     let (nodes, vms) = mentioned(&violation.message);
-    nodes.iter().for_each(|node| add_member(trace, steps, *node, end));
+    // A leader sends no heartbeats over the network.
+    let leader = trace.last(0..end, |entry| entry.kind == Kind::Leads).map(|leads| trace.node_at(leads));
+    nodes.iter().filter(|node| Some(**node) != leader).for_each(|node| add_member(trace, steps, *node, end));
     for vm in vms.into_iter().filter_map(|name| trace.vm_named(&name)) {
         volumes::add_life(trace, steps, vm, end);
     }
     let hosts: BTreeSet<u16> = trace.entries[..end].iter().map(|entry| entry.host).collect();
-    for host in hosts.into_iter().filter(|host| *host > 0) {
+    let is_concerned =
+        |host: u16| nodes.is_empty() || nodes.iter().any(|node| trace.host_of(*node) == Some(host));
+    for host in hosts.into_iter().filter(|host| *host > 0 && is_concerned(*host)) {
         add_state(trace, steps, host, end);
+    }
+}
+
+/// The step that a message names, and the true time since which it is due.
+fn due_step(message: &str) -> Option<(&str, u64)> {
+    let (step, since) = message.rsplit_once("; ")?.1.split_once(", which is due since ")?;
+    let millis: u64 = since.strip_suffix(" s")?.replace('.', "").parse().ok()?;
+    Some((step, millis * 1_000_000))
+}
+
+/// Adds the attempts of some nodes that came to nothing: lost messages to each other, and leadership transfers.
+fn add_attempts(trace: &TraceIndex<'_>, steps: &mut Steps, nodes: &BTreeSet<u64>, during: Range<usize>) {
+    for (node, host) in nodes.iter().filter_map(|node| Some((*node, trace.host_of(*node)?))) {
+        let is_lost = |entry: &Entry| {
+            entry.host == host && entry.kind == Kind::Lost && nodes.contains(&num(entry, "to"))
+        };
+        if let Some(last) = trace.last(during.clone(), is_lost) {
+            let (count, entry) = (trace.all(during.clone(), is_lost).count(), &trace.entries[last]);
+            let (to, why) = (num(entry, "to"), entry.text("why").unwrap_or_default());
+            steps.core(
+                last,
+                format!("{count} messages were lost on host {node}, the last one for host {to} ({why})"),
+            );
+        }
+        let transfers =
+            |entry: &Entry| entry.host == host && entry.kind == Kind::Sent && entry.is("what", "timeout-now");
+        if let Some(last) = trace.last(during.clone(), transfers) {
+            steps.core(
+                last,
+                format!("host {node} last tried to transfer leadership, to host {}", trace.num(last, "to")),
+            );
+        }
     }
 }
 

@@ -16,6 +16,7 @@ mod liveness;
 mod once;
 mod panics;
 mod placements;
+mod policies;
 mod reads;
 mod runs;
 mod stalls;
@@ -133,12 +134,13 @@ fn chain(entries: &[Entry], violation: &RecordedViolation) -> Explanation {
         "exactly-once" => once::explain,
         "uninterrupted" => stalls::explain,
         "volumes" => volumes::explain,
+        "policies" => policies::explain,
         "artifacts" => artifacts::explain,
         "confirmation" => confirmations::explain,
         "panic" | "reopens" | "refusals" | "valid-messages" => panics::explain,
         "placement" => placements::explain,
         "feature-level" => levels::explain,
-        "liveness" => liveness::explain,
+        "liveness" | "duties" => liveness::explain,
         _ => |_: &TraceIndex<'_>, _: &RecordedViolation, _: &mut Steps| {},
     };
     explain(&trace, violation, &mut steps);

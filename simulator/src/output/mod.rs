@@ -19,7 +19,8 @@ pub use junit::junit;
 pub use random_scenario::drawn;
 pub use shrunk::{compared, is_fixed, shrunk_summary};
 pub use sweep::{
-    progress, run_json, sweep_counters, sweep_exit_code, sweep_json, sweep_summary, virtual_years,
+    coverage_table, progress, run_json, sweep_counters, sweep_exit_code, sweep_json, sweep_summary,
+    virtual_years,
 };
 pub use text::{counters, divergence, grouped, summary};
 pub use trace_diff::{Difference, difference};

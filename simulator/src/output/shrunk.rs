@@ -19,8 +19,18 @@ pub fn shrunk_summary(shrunk: &Shrunk, wall_ms: u64, replay: &str) -> String {
         ("settings", format!("{} of {} differ from their defaults", after.keys, before.keys)),
         ("search", format!("{} runs in {}", grouped(shrunk.runs), seconds(wall_ms))),
     ];
+    let without = shrunk.without_last_fault.as_ref();
+    let without =
+        without.map(|(kind, report)| ("without", format!("the last fault ({kind}): {}", report.verdict())));
     let end = [("trace", format!("{:016x}", shrunk.report.trace_hash)), ("replay", replay.to_owned())];
-    table(violation.into_iter().chain(lines).chain(shrunk.cut_short.then_some(stopped)).chain(end))
+    table(
+        violation
+            .into_iter()
+            .chain(lines)
+            .chain(without)
+            .chain(shrunk.cut_short.then_some(stopped))
+            .chain(end),
+    )
 }
 
 /// Whether a run no longer has the violation that its scenario expects.

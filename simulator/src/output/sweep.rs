@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::text::{counted, grouped, speed, table};
 use super::{exit, json_of};
 use crate::engine::probes::Probe;
+use crate::engine::report::Item;
 use crate::runner::sweep::{Ending, FinishedRun, Sweep, Totals};
 
 /// A year of 365.25 days, in milliseconds.
@@ -71,6 +72,14 @@ pub fn sweep_counters(totals: &Totals) -> String {
         ("probes", counted(&probes)),
         ("never hit", names(&totals.never_hit()).join(", ")),
     ])
+}
+
+/// The number of runs with each of `items`, as a table in Markdown.
+#[must_use]
+pub fn coverage_table(totals: &Totals, items: &[Item]) -> String {
+    let row = |item: &Item| format!("| {} | `{}` | {} |\n", item.0, item.1, grouped(totals.runs_with(*item)));
+    let rows: String = items.iter().map(row).collect();
+    format!("| kind | item | runs, of {} |\n|---|---|--:|\n{rows}", grouped(totals.runs))
 }
 
 fn names(probes: &[Probe]) -> Vec<&'static str> {

@@ -1,7 +1,8 @@
-//! Tools that run scenarios: sweeps over many seeds, shrinking, determinism checks, and the sweep
-//! history.
+//! Tools that run scenarios: sweeps over many seeds, guided search, shrinking, determinism checks,
+//! and the sweep history.
 
 pub mod determinism;
+pub mod explore;
 pub mod shrink;
 mod stopwatch;
 #[cfg(feature = "proptest")]

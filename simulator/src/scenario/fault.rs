@@ -93,6 +93,16 @@ words! {
         /// An operator moves a VM with its volumes, or restarts one. Copying takes `lasts`. Others may do
         /// the same with that VM.
         MoveVolumes = "move-volumes",
+        /// Sends a few unusual requests: rare reads, values at and beyond their limits, mistakes of
+        /// operators, very late retries, and request IDs that were used before.
+        OddRequests = "odd-requests",
+        /// Restarts a process with another capacity, zone or address. Only one host of a run changes its
+        /// address.
+        Reconfigure = "reconfigure",
+        /// Drains a host for a time: cordons it, transfers its leadership, and moves its VMs.
+        Drain = "drain",
+        /// Cuts the power of a host. An operator tells the cluster that it is off, and then turns it on again.
+        PowerOff = "power-off",
     }
 }
 
@@ -224,7 +234,7 @@ pub(super) fn keys_of(kind: FaultKind) -> &'static [&'static str] {
         K::Partition | K::OneWay | K::IsolateLeader | K::Bridge | K::Ring | K::Split => &["lasts", "hosts"],
         K::Lag => &["lasts", "among", "node", "by", "hosts"],
         K::CrashAll | K::MoveVolumes => &["lasts"],
-        K::Isolate => &["lasts", "among", "node"],
+        K::Isolate | K::Reconfigure | K::Drain | K::PowerOff => &["lasts", "among", "node"],
         K::DiskRot | K::GreedyGuests => &["lasts", "among", "node", "times"],
         K::Clog => &["lasts", "among", "node", "by"],
         K::Crash => &["lasts", "among", "node", "point"],
@@ -239,7 +249,7 @@ pub(super) fn keys_of(kind: FaultKind) -> &'static [&'static str] {
         K::ClockJump => &["among", "node", "by"],
         K::HostDead | K::MemberRemove => &["among", "node"],
         K::MemberAdd => &["node"],
-        K::Drift | K::TransferLeader => &[],
+        K::Drift | K::TransferLeader | K::OddRequests => &[],
     }
 }
 

@@ -145,11 +145,12 @@ impl Scenario {
     /// Whether nothing fails in this scenario, although hosts may be slow.
     #[must_use]
     pub fn is_calm(&self) -> bool {
-        let chances =
-            [self.network.chances(), self.disk.chances(), self.hypervisor.chances(), self.buggify.chances()];
+        let chances = || {
+            [self.network.chances(), self.disk.chances(), self.hypervisor.chances(), self.buggify.chances()]
+        };
         let harmless = |name: &str| name == "encode";
         self.faults.is_empty()
-            && chances.iter().flatten().all(|(name, chance)| harmless(name) || *chance == Chance::NEVER)
+            && chances().iter().flatten().all(|(name, chance)| harmless(name) || *chance == Chance::NEVER)
     }
 
     /// The scenario as TOML. Settings with their default values are left out.

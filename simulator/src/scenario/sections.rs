@@ -135,6 +135,11 @@ settings! {
         /// shorten them.
         first_lease_ttl: Duration = Duration::ZERO
             => random.maybe(|random| Duration::from_millis(random.spread_out(1_000, 15_000))),
+        /// The maximum number of VMs.
+        vms_max: u64 [1..] = Settings::default().vms_max => random.one_in(4).then(|| random.between(2, 30)),
+        /// The number of changes that the cluster remembers with their authors.
+        changes_max: u64 [1..] = Settings::default().changes_max
+            => (!random.one_in(8)).then(|| random.spread_out(1, 100)),
     }
 }
 
@@ -199,7 +204,8 @@ settings! {
         /// How long a client waits before the next attempt.
         backoff: Spread = Spread::millis(20, 500),
         /// How long a client tries an operation. After that, its outcome counts as unknown.
-        give_up: Duration = Duration::from_secs(15),
+        give_up: Duration = Duration::from_secs(15)
+            => random.one_in(4).then(|| Duration::from_secs(random.between(1, 15))),
         /// The maximum number of virtual CPUs of a VM.
         vm_vcpus_max: u64 = 4 => random.between(1, cluster.host_vcpus),
         /// The maximum memory of a VM, in MiB.
@@ -227,6 +233,11 @@ settings! {
         priorities: Chance = Chance::NEVER => random.chance(2, 10),
         /// How often a VM belongs to one of three groups, and wants to be apart from the others.
         groups: Chance = Chance::NEVER => random.chance(2, 10),
+        /// How often a VM requires a host in a certain zone.
+        requires: Chance = Chance::NEVER => random.chance(2, 10),
+        /// After the cluster has recovered, clients start the VMs and then delete them. That shows
+        /// damage that only later requests run into.
+        clean_up: bool = false => random.half(),
     }
 }
 

@@ -125,6 +125,7 @@ pub const OPERATIONS: &[&str] = &[
     "volumes",
     "choose-volumes",
     "move",
+    "recovery-key",
 ];
 
 /// Kinds of requests.

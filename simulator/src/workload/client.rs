@@ -162,6 +162,11 @@ impl Client {
         matches!(self.work, Work::Busy(_))
     }
 
+    /// The request that the client is busy with.
+    pub(crate) fn request(&self) -> Option<&Request> {
+        if let Work::Busy(busy) = &self.work { Some(&busy.request) } else { None }
+    }
+
     /// Ends the client after its current operation.
     pub(crate) fn retire(&mut self) {
         if self.is_idle() {

@@ -71,13 +71,14 @@ pub const PORTS: std::ops::RangeInclusive<u16> = 8_080..=8_083;
 fn draw_port(config: &Workload, rng: &mut Rng) -> Option<Port> {
     config.ports.draw(rng).then(|| {
         let host = PORTS.start() + rng.below(PORTS.len() as u64) as u16;
-        Port { host, guest: 80, protocol: Protocol::Tcp }
+        Port { host, guest: 80, protocol: if rng.ratio(1, 4) { Protocol::Udp } else { Protocol::Tcp } }
     })
 }
 
 fn draw_payload(config: &Workload, rng: &mut Rng) -> String {
     let max = config.payload_bytes_max;
-    if max == 0 { String::new() } else { "x".repeat(rng.between(0, max) as usize) }
+    // The largest size is drawn for 1 in 17 payloads.
+    if max == 0 { String::new() } else { "x".repeat(rng.between(0, max + max / 16).min(max) as usize) }
 }
 
 /// The label of hosts that VMs are spread over.
@@ -102,7 +103,7 @@ fn draw_scheduling(config: &Workload, rng: &mut Rng) -> Scheduling {
     scheduling
 }
 
-pub(super) fn spec(config: &Workload, name: &VmName, rng: &mut Rng) -> Arc<VmSpec> {
+pub(crate) fn spec(config: &Workload, name: &VmName, rng: &mut Rng) -> Arc<VmSpec> {
     let vcpus = rng.between(1, config.vm_vcpus_max.max(1)) as u32;
     let memory_mib = (config.vm_memory_mib_max / 16).max(1) * rng.between(1, 16);
     let restart = match config.restart_seldom.draw(rng) {
@@ -115,7 +116,12 @@ pub(super) fn spec(config: &Workload, name: &VmName, rng: &mut Rng) -> Arc<VmSpe
     let may_move = failover == FailoverPolicy::Move && !local_volume;
     Arc::new(VmSpec {
         resources: Resources { vcpus, memory_mib },
-        requires: Labels::new(),
+        requires: config
+            .requires
+            .draw(rng)
+            .then(|| (ZONE.into(), rng.below(2).to_string()))
+            .into_iter()
+            .collect(),
         restart,
         failover,
         local_volume,

@@ -5,14 +5,16 @@
 pub(crate) mod client;
 pub(crate) mod draw;
 pub mod history;
+pub(crate) mod limits;
 pub(crate) mod script;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_node::ids::{NodeId, Ticket};
+use blixard_node::error::RequestError;
+use blixard_node::ids::{NodeId, RequestId, Revision, Ticket};
 use blixard_node::request::{Read, Reply, Request, VmPage, Write};
 use blixard_node::rng::Rng;
-use blixard_node::spec::VmName;
+use blixard_node::spec::{Resources, VmName, VmSpec};
 use blixard_node::time::Time;
 
 pub use client::{Call, TwoAnswers};
@@ -20,7 +22,7 @@ pub use draw::PORTS;
 
 use crate::engine::streams;
 use crate::scenario;
-use crate::workload::history::{Moment, Operation};
+use crate::workload::history::{Moment, Operation, Outcome};
 use client::{Client, Shared, Step};
 use script::Script;
 
@@ -38,7 +40,7 @@ pub struct Output {
 /// All clients. Each has at most one operation in progress.
 #[derive(Debug)]
 pub struct Clients {
-    /// The number of clients, without those that probe the healed cluster.
+    /// The number of clients, without guests.
     count: usize,
     seed: u64,
     names: Vec<VmName>,
@@ -51,7 +53,10 @@ pub struct Clients {
     /// The client of each recent attempt.
     tickets: BTreeMap<Ticket, usize>,
     stopped: bool,
-    probes: usize,
+    /// The guests that need an answer of a certain node.
+    insisting: BTreeMap<usize, NodeId>,
+    /// The newest revision at which a session has expired.
+    expired: Revision,
     counts: BTreeMap<(&'static str, &'static str), u64>,
 }
 
@@ -65,12 +70,7 @@ impl Clients {
     pub fn new(config: &scenario::Workload, seed: u64, from: Time, script: &[scenario::Operation]) -> Self {
         let count = config.clients_that_work(script);
         let names = (0..config.vms).filter_map(|number| VmName::new(format!("vm-{number}")).ok()).collect();
-        let shared = Shared {
-            config: config.clone(),
-            next_ticket: 1,
-            order: 0,
-            floor: blixard_node::ids::Revision(0),
-        };
+        let shared = Shared { config: config.clone(), next_ticket: 1, order: 0, floor: Revision(0) };
         let mut clients = Self {
             count,
             seed,
@@ -82,7 +82,8 @@ impl Clients {
             planned: Vec::new(),
             tickets: BTreeMap::new(),
             stopped: false,
-            probes: 0,
+            insisting: BTreeMap::new(),
+            expired: Revision(0),
             counts: BTreeMap::new(),
         };
         for number in 0..count {
@@ -130,6 +131,7 @@ impl Clients {
             if self.clients[number].is_idle() {
                 self.begin(now, number, nodes, out);
             } else {
+                let nodes = self.insisting.get(&number).map_or(nodes, std::slice::from_ref);
                 let step = self.clients[number].wake(now, &mut self.shared, nodes);
                 self.take(now, number, step, out);
             }
@@ -182,28 +184,34 @@ impl Clients {
         }
     }
 
-    /// Begins probes of new clients, after [`Self::stop`]: a linearizable list at each of `nodes`,
-    /// and at the first one the creation of a VM `probe-N`. The probes are retried. They are done
-    /// when [`Self::busy`] is 0.
+    /// The number of guests that wait for an answer. A guest is an additional client with one operation.
+    #[must_use]
+    pub fn guests_busy(&self) -> usize {
+        self.clients[self.count..].iter().filter(|client| client.is_busy()).count()
+    }
+
+    /// Begins probes, after [`Self::stop`]: a linearizable list at each of `nodes`, and at the first one the
+    /// creation of a VM `probe`. They are done when [`Self::busy`] is 0.
     pub fn probe(&mut self, now: Time, nodes: &[NodeId], out: &mut Output) {
+        let page = VmPage { bytes_max: Some(VmPage::BYTES_MAX), without_payloads: true, after: None };
         for node in nodes {
-            let (number, rng) = self.add_prober();
-            let call =
-                self.clients[number].begin(now, &mut self.shared, draw::list(VmPage::default()), *node, rng);
-            self.sent(number, call, out);
+            self.add_guest(now, *node, |_| draw::list(page.clone()), out);
         }
-        if let Some(node) = nodes.first() {
-            let (number, mut rng) = self.add_prober();
-            let name = VmName::new(format!("probe-{}", self.probes));
-            self.probes += 1;
-            if let Ok(name) = name {
-                let spec = draw::spec(&self.shared.config, &name, &mut rng);
-                let id = self.clients[number].next_id();
-                let request = Request::Write { id, write: Write::CreateVm { name, spec } };
-                let call = self.clients[number].begin(now, &mut self.shared, request, *node, rng);
-                self.sent(number, call, out);
-            }
+        if let (Some(node), Ok(name)) = (nodes.first(), VmName::new("probe")) {
+            let spec = VmSpec::new("sim", Resources { vcpus: 1, memory_mib: 1 }).into();
+            self.write_once(now, *node, Write::CreateVm { name, spec }, out);
         }
+    }
+
+    /// Lets a guest send a write. After [`Self::stop`], guests ask only `node`, and never give up.
+    pub fn write_once(&mut self, now: Time, node: NodeId, write: Write, out: &mut Output) {
+        self.add_guest(now, node, |id| Request::Write { id, write }, out);
+    }
+
+    /// The requests that wait for an answer, each with the node that has to give it, if there is only one.
+    pub fn waiting(&self) -> impl Iterator<Item = (&Request, Option<NodeId>)> {
+        let clients = self.clients.iter().enumerate();
+        clients.filter_map(|(number, client)| Some((client.request()?, self.insisting.get(&number).copied())))
     }
 
     /// The next place in the order of the clients' operations.
@@ -211,14 +219,32 @@ impl Clients {
         self.shared.moment(now)
     }
 
-    fn add_prober(&mut self) -> (usize, Rng) {
+    fn add_guest(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        request: impl FnOnce(RequestId) -> Request,
+        out: &mut Output,
+    ) {
         let number = self.clients.len();
         let stream = |which: u64| streams::PROBERS | streams::nth((number - self.count) as u64, which);
-        let mut client = Client::new(number, Rng::new(self.seed, stream(0)), Time(0));
-        client.born_at(self.shared.floor);
+        let mut client = Client::new(number, Rng::new(self.seed, stream(1)), Time(0));
+        client.born_at(self.shared.floor.max(self.expired));
+        let request = request(client.next_id());
+        let call = client.begin(now, &mut self.shared, request, node, Rng::new(self.seed, stream(2)));
         self.clients.push(client);
         self.planned.push(None);
-        (number, Rng::new(self.seed, stream(1)))
+        self.insisting.extend(self.stopped.then_some((number, node)));
+        self.sent(number, call, out);
+    }
+
+    /// Lets another guest repeat an operation that has ended without an answer.
+    fn insist(&mut self, now: Time, node: NodeId, operation: &Operation, out: &mut Output) {
+        match (&operation.outcome, operation.request.clone()) {
+            (Outcome::Answered(_), _) => {}
+            (_, Request::Write { write, .. }) => self.write_once(now, node, write, out),
+            (_, request) => self.add_guest(now, node, |_| request, out),
+        }
     }
 
     fn begin(&mut self, now: Time, number: usize, nodes: &[NodeId], out: &mut Output) {
@@ -239,6 +265,9 @@ impl Clients {
     /// Schedules the next operation of a client. Its last one began at `last`.
     fn rest(&mut self, number: usize, last: Time, now: Time) {
         let client = &mut self.clients[number];
+        if number >= self.count {
+            return client.retire();
+        }
         match self.script.next_at(number, last, &self.shared.config, client.rng()) {
             Some(until) => client.rest(until.max(now)),
             None => client.retire(),
@@ -247,6 +276,9 @@ impl Clients {
 
     fn answered(&mut self, now: Time, ticket: Ticket, reply: Option<Reply>, out: &mut Output) {
         let Some(number) = self.tickets.get(&ticket).copied() else { return };
+        if let Some(Err(RequestError::SessionExpired { floor })) = reply {
+            self.expired = self.expired.max(floor);
+        }
         let step = self.clients[number].answered(now, &mut self.shared, ticket, reply);
         self.take(now, number, step, out);
         self.plan(number);
@@ -258,8 +290,9 @@ impl Clients {
         }
         if let Some(operation) = step.finished {
             self.count(&operation);
-            if number < self.count {
-                self.rest(number, operation.invoked.at, now);
+            self.rest(number, operation.invoked.at, now);
+            if let Some(node) = self.insisting.remove(&number) {
+                self.insist(now, node, &operation, out);
             }
             out.finished.push(operation);
             if self.stopped {

@@ -16,6 +16,9 @@ use crate::time::{Duration, Time};
 /// The time between two requests to join.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// The time from joining until a member repeats its announcement. It doubles with each repetition.
+const REPEAT_AFTER: Duration = Duration::from_secs(30);
+
 /// The progress of joining.
 #[derive(Debug)]
 pub(crate) struct Join {
@@ -34,12 +37,18 @@ pub(crate) struct Join {
     /// The node has not had a turn yet, and is no member.
     begins: bool,
     retry_at: Time,
+    repeat_after: Duration,
     /// The leader, as the last answer named it.
     leader: Option<NodeId>,
     /// The number of requests so far. The next one goes to the next known member.
     tries: usize,
     /// Members from answers and from discovery.
     members: Vec<Member>,
+}
+
+fn announce(to: NodeId, ctx: &mut Context<'_>) {
+    let spec = Box::new(ctx.me.config.host.clone().announcing(ctx.level()));
+    ctx.send(to, Body::Join(spec));
 }
 
 impl Join {
@@ -55,6 +64,7 @@ impl Join {
             knows_one: false,
             begins,
             retry_at: now,
+            repeat_after: REPEAT_AFTER,
             leader: None,
             tries: 0,
             members,
@@ -92,7 +102,10 @@ impl Join {
             ctx.out.writes.identity = Some(ctx.me.identity);
             ctx.out.directory = Some(ctx.me.config.peers.clone());
         }
-        if !self.is_asking() || ctx.now.boot < self.retry_at {
+        if !self.is_asking() {
+            return self.repeat(ctx, leader);
+        }
+        if ctx.now.boot < self.retry_at {
             return;
         }
         self.retry_at = ctx.now.boot + RETRY_AFTER;
@@ -110,8 +123,17 @@ impl Join {
         self.tries += 1;
         self.asked = Some(to);
         self.knows_one = known.iter().all(|node| [me, to].contains(node));
-        let spec = Box::new(ctx.me.config.host.clone().announcing(ctx.level()));
-        ctx.send(to, Body::Join(spec));
+        announce(to, ctx);
+    }
+
+    /// A welcome does not prove that the state has this process's address and capacity. It may answer an
+    /// earlier process, and a request of that process may still be in the network or in the log.
+    fn repeat(&mut self, ctx: &mut Context<'_>, leader: Option<NodeId>) {
+        let is_due = !self.refused && ctx.now.boot >= self.retry_at + self.repeat_after;
+        if let Some(leader) = leader.filter(|_| is_due) {
+            self.repeat_after = Duration(2 * ctx.now.boot.since(self.retry_at).0);
+            announce(leader, ctx);
+        }
     }
 
     /// The key of a member that this node knows, but not from its own cluster yet.

@@ -45,13 +45,13 @@ impl FromStr for Key {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WRONG: &str = "a key has 64 hexadecimal digits";
-        let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
-        let digits = digits.filter(|digits| digits.len() == 64).ok_or(WRONG)?;
-        let bytes: Vec<u8> = digits
-            .chunks(2)
-            .map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | *digit as u8))
-            .collect();
-        bytes.try_into().map(Self).map_err(|_| WRONG)
+        let text: &[u8; 64] = text.as_bytes().try_into().map_err(|_| WRONG)?;
+        let digit = |at: usize| char::from(text[at]).to_digit(16).ok_or(WRONG);
+        let mut key = [0; 32];
+        for (at, byte) in key.iter_mut().enumerate() {
+            *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
+        }
+        Ok(Self(key))
     }
 }
 

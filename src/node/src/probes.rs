@@ -251,27 +251,37 @@ probes! {
     OldRunsEnded = "runs-of-another-cluster-ended",
 }
 
-const WORDS: usize = Probe::ALL.len().div_ceil(64);
+/// How often a node has reached each probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probes([u16; Probe::ALL.len()]);
 
-/// The set of probes that a node has reached: one bit for each.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Probes([u64; WORDS]);
+impl Default for Probes {
+    fn default() -> Self {
+        Self([0; _])
+    }
+}
 
 impl Probes {
-    /// Marks `probe` as reached.
+    /// Counts `probe` as reached.
     pub fn hit(&mut self, probe: Probe) {
-        self.0[probe as usize / 64] |= 1 << (probe as usize % 64);
+        self.0[probe as usize] = self.count(probe).saturating_add(1);
+    }
+
+    /// How often `probe` was reached, up to 65,535.
+    #[must_use]
+    pub fn count(&self, probe: Probe) -> u16 {
+        self.0[probe as usize]
     }
 
     /// Whether `probe` was reached.
     #[must_use]
     pub fn has(&self, probe: Probe) -> bool {
-        self.0[probe as usize / 64] & (1 << (probe as usize % 64)) != 0
+        self.count(probe) > 0
     }
 
     /// Adds the probes that another node has reached.
     pub fn merge(&mut self, other: Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(word, more)| *word |= more);
+        self.0.iter_mut().zip(other.0).for_each(|(count, more)| *count = count.saturating_add(more));
     }
 
     /// The reached probes.

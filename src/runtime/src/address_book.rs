@@ -97,7 +97,7 @@ impl<A: Clone + PartialEq> AddressBook<A> {
 
     /// The addresses of all members.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &Address<A>)> {
-        self.members.iter().map(|(node, entry)| (*node, entry.address()))
+        self.members.iter().map(|(node, entry)| (*node, self.address(*node, entry)))
     }
 
     /// Whether a node is connected and has announced `address`.
@@ -127,7 +127,7 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     #[must_use]
     pub fn to_node(&self, node: NodeId) -> Option<(Route, &Address<A>)> {
         if let Some(member) = self.members.get(&node) {
-            return Some((Route::Member(node), member.address()));
+            return Some((Route::Member(node), self.address(node, member)));
         }
         let (first, last) = (Incarnation(0), Incarnation(u64::MAX));
         let claims = Peer { node, incarnation: first }..=Peer { node, incarnation: last };
@@ -139,7 +139,7 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     #[must_use]
     pub fn to_peer(&self, peer: Peer) -> Option<(Route, &Address<A>)> {
         match self.members.get(&peer.node).filter(|member| member.incarnation == Some(peer.incarnation)) {
-            Some(member) => Some((Route::Member(peer.node), member.address())),
+            Some(member) => Some((Route::Member(peer.node), self.address(peer.node, member))),
             None => self.connected.get(&peer).map(|guest| (Route::Guest(peer), &guest.address)),
         }
     }
@@ -152,11 +152,15 @@ impl<A: Clone + PartialEq> AddressBook<A> {
             Route::Guest(peer) => self.connected.contains_key(&peer),
         }
     }
-}
 
-impl<A> Entry<A> {
-    fn address(&self) -> &Address<A> {
-        self.moved.as_ref().unwrap_or(&self.listed)
+    /// An open connection counts more than the directory. A node that was away may have an old directory, and
+    /// needs the leader's new address to get a newer one.
+    fn address<'a>(&'a self, node: NodeId, entry: &'a Entry<A>) -> &'a Address<A> {
+        let connected = || {
+            let address = &self.connected.get(&Peer { node, incarnation: entry.incarnation? })?.address;
+            entry.listed.key.is_none_or(|key| address.key == Some(key)).then_some(address)
+        };
+        entry.moved.as_ref().or_else(connected).unwrap_or(&entry.listed)
     }
 }
 
@@ -193,7 +197,18 @@ mod tests {
         book.list([(N2, Some(Incarnation(7)), at("old:1")), (NodeId(3), None, at("c:1"))]);
         assert_eq!(address(&book, N2), Some("new:1"), "the directory still lists the old address");
         book.list([(N2, Some(Incarnation(7)), at("newer:1"))]);
+        book.disconnected(peer(2, 7));
         assert_eq!(address(&book, N2), Some("newer:1"));
+    }
+
+    #[test]
+    fn old_directory_does_not_hide_the_address_of_an_open_connection() {
+        let mut book = AddressBook::default();
+        assert!(book.connected(peer(2, 7), at("new:1")));
+        book.list([(N2, Some(Incarnation(7)), at("old:1"))]);
+        assert_eq!(address(&book, N2), Some("new:1"));
+        book.list([(N2, Some(Incarnation(7)), Address { at: "old:1", key: Some(Key([1; 32])) })]);
+        assert_eq!(address(&book, N2), Some("old:1"), "the connection has another key");
     }
 
     #[test]

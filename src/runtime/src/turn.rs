@@ -69,12 +69,17 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
         config: NodeConfig,
         seed: u64,
         clock: C,
-        network: N,
+        mut network: N,
         mut disk: D,
         hypervisor: H,
     ) -> Result<Self, Fatal> {
         let stored = disk.load()?;
         let node = Node::open(config, seed, stored, clock.now())?;
+        // The node only reports changes of the directory, not the members that it has read from its disk.
+        let members = node.members();
+        if !members.is_empty() {
+            network.directory(members);
+        }
         Ok(Self {
             node,
             clock,

@@ -3,6 +3,7 @@
 
 mod crates;
 mod modules;
+mod promises;
 mod simulator;
 mod tree;
 

@@ -7,7 +7,7 @@ use crate::root;
 use crate::tree::{files, from_root};
 
 /// Each module with the modules it may import.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
     ("faulty_backend", &["scenario"]),
     ("scenario", &[]),
     ("trace", &["scenario"]),
@@ -21,6 +21,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("explain", &["scenario", "trace", "engine"]),
     ("output", &["scenario", "trace", "engine", "runner", "explain"]),
     ("report", &["trace", "engine", "output"]),
+    ("exhaustive", &["engine"]),
     ("cli", &[]),
 ];
 

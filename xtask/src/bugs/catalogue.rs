@@ -18,12 +18,20 @@ pub(super) struct Bug {
     pub(super) area: String,
     /// The bug, in one sentence.
     pub(super) wrong: String,
+    /// The bug report of another system that it is modelled on.
+    pub(super) source: Option<String>,
     /// Properties that show the bug. A run with it violates one of them.
     #[serde(default)]
     pub(super) breaks: Vec<String>,
     /// Whether it usually takes longer than half a minute to find.
     #[serde(default)]
     pub(super) slow: bool,
+    /// Whether the guided search finds it sooner than random scenarios do.
+    #[serde(default)]
+    pub(super) guided: bool,
+    /// Whether no search has found it yet. It counts in the score, but does not fail the command.
+    #[serde(default)]
+    pub(super) missed: bool,
     /// For a bug of the daemon, outside the simulated node: the arguments of `cargo test` for the
     /// test that must fail.
     pub(super) test: Option<String>,
@@ -180,6 +188,9 @@ mod tests {
             wrong,
             breaks: vec!["leases".into()],
             slow: false,
+            missed: false,
+            guided: false,
+            source: None,
             test: None,
             edit: vec![edit],
             explanation: None,
@@ -205,7 +216,9 @@ mod tests {
                 |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
             assert!(bug.name.chars().all(kebab), "{} is not in kebab case", bug.name);
             assert!(bug.wrong.ends_with('.'), "{}: {:?} is not a sentence", bug.name, bug.wrong);
-            assert!(bug.breaks.is_empty() == bug.test.is_some(), "{} is shown by nothing", bug.name);
+            // The bugs from reports were written without knowledge of the checkers.
+            let needs_property = bug.test.is_none() && bug.source.is_none();
+            assert!(bug.breaks.is_empty() != needs_property, "{} is shown by nothing", bug.name);
             let twin = bugs[..place].iter().find(|other| other.name == bug.name || other.wrong == bug.wrong);
             assert_eq!(twin, None, "{} is listed twice", bug.name);
             let switch = format!("crate::injected::is(\"{}\")", bug.name);

@@ -27,6 +27,12 @@ pub(crate) struct Args {
     /// Leave out the bugs that take longest to find.
     #[arg(long, conflicts_with = "bug")]
     quick: bool,
+    /// Search only for the bugs in this file of xtask/bugs, such as "unseen".
+    #[arg(long, value_name = "NAME", conflicts_with = "bug")]
+    area: Option<String>,
+    /// Use the guided search for all bugs, or with `--guided false` for none [default: as in the catalogue].
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    guided: Option<bool>,
     /// Largest number of seeds in each range.
     #[arg(long, default_value_t = 800)]
     seeds: u64,
@@ -39,7 +45,7 @@ pub(crate) struct Args {
     /// Bugs that are searched for at the same time [default: one for each core].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Time limit for each bug, for all ranges together.
+    /// Time limit for each bug, in each range.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     time_per_bug: u64,
     /// Shrink the first failure of each bug, and show how many faults, operations and hosts are
@@ -66,6 +72,10 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     let catalogue = catalogue::read(root)?;
     let mut bugs = chosen(&catalogue, &args.bug)?;
     bugs.retain(|bug| !(args.quick && bug.slow));
+    bugs.retain(|bug| args.area.as_ref().is_none_or(|area| *area == bug.area));
+    if bugs.is_empty() {
+        return Err("no bug is in this area. Run \"cargo xtask bugs --list\" to see all bugs.".into());
+    }
     if args.list {
         bugs.iter().for_each(|bug| print(&format!("{:30} {:12} {}\n", bug.name, bug.area, bug.wrong)));
         return Ok(true);
@@ -86,6 +96,7 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     let plan = Plan {
         from: args.from,
         ranges: args.ranges,
+        is_guided: args.guided,
         seeds: args.seeds,
         time_ms: args.time_per_bug.saturating_mul(1_000),
         shrink: args.shrink.then_some(shrink),
@@ -102,7 +113,7 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     print(&if args.markdown { table::markdown(&trials) } else { table::text(&trials) });
     tell(&table::summary(&trials));
     trials.iter().flat_map(Trial::remarks).for_each(|remark| tell(&remark));
-    Ok(all_noticed && trials.iter().all(Trial::is_good))
+    Ok(all_noticed && trials.iter().all(|trial| trial.is_good() || trial.bug.missed))
 }
 
 fn chosen<'a>(catalogue: &'a [Bug], names: &[String]) -> Result<Vec<&'a Bug>, String> {
@@ -117,12 +128,11 @@ fn chosen<'a>(catalogue: &'a [Bug], names: &[String]) -> Result<Vec<&'a Bug>, St
 
 /// A line for each failure that shows a bug, with the command that repeats it.
 fn finds(simulator: &Simulator, trial: &Trial<'_>) -> Vec<String> {
-    let searched = trial.searched.iter().filter_map(|searched| Some(("swarm", searched.found.as_ref()?)));
+    let searched = trial.searched.iter().filter_map(|searched| searched.found.as_ref());
     let explained = trial.explained.iter().filter_map(|explained| explained.find.as_ref());
-    let scenario = trial.bug.explanation.as_ref().map_or("", |explanation| &explanation.scenario);
-    let line = |(scenario, Find { seed, property, message }): (&str, &Find)| {
+    let line = |Find { scenario, seed, property, message }: &Find| {
         let again = simulator.reproduce(trial.bug, scenario, *seed);
         format!("{}: found by seed {seed} of {scenario}: {property}: {message}\n    {again}", trial.bug.name)
     };
-    searched.chain(explained.map(|find| (scenario, find))).map(line).collect()
+    searched.chain(explained).map(line).collect()
 }

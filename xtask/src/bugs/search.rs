@@ -24,17 +24,19 @@ pub(super) struct Searched {
 /// A seed and the property that it violates.
 #[derive(Clone, Debug)]
 pub(super) struct Find {
+    /// The scenario's name on the command line.
+    pub(super) scenario: String,
     pub(super) seed: u64,
     pub(super) property: String,
     pub(super) message: String,
 }
 
 /// Searches for a seed of `scenario` that violates one of the properties `breaks`, and has no
-/// violation without the bug.
+/// violation without the bug. Without a scenario, the search is guided. Without properties, all count.
 pub(super) fn search(
     simulator: &Simulator,
     bug: &Bug,
-    scenario: &str,
+    scenario: Option<&str>,
     breaks: &[String],
     mut seeds: Range<u64>,
     time_ms: u64,
@@ -42,16 +44,25 @@ pub(super) fn search(
     let mut searched = Searched::default();
     while !seeds.is_empty() && searched.time_ms < time_ms {
         let began = Instant::now();
-        let runs = simulator.sweep(Some(bug), scenario, &seeds, time_ms - searched.time_ms)?;
+        let time_ms = time_ms - searched.time_ms;
+        let (runs, failure) = match scenario {
+            Some(scenario) => simulator.sweep(bug, scenario, &seeds, time_ms)?,
+            None => simulator.explore(bug, &seeds, time_ms)?,
+        };
         searched.time_ms += began.elapsed().as_millis() as u64;
-        searched.seeds += runs.len() as u64;
-        let Some(Run { seed, violation, .. }) = runs.into_iter().find(|run| run.failed) else { break };
-        seeds.start = seed + 1;
+        searched.seeds += runs;
+        let Some(Run { seed, violation, file, .. }) = failure else { break };
+        seeds.start += runs;
         let Some(Violation { property, message }) = violation else { continue };
-        let find = Find { seed, property, message };
-        if !breaks.contains(&find.property) {
+        let find = Find {
+            scenario: file.or(scenario.map(str::to_owned)).unwrap_or_default(),
+            seed,
+            property,
+            message,
+        };
+        if !breaks.is_empty() && !breaks.contains(&find.property) {
             searched.others.push(find);
-        } else if !simulator.holds(scenario, seed)? {
+        } else if !simulator.holds(&find.scenario, seed)? {
             searched.unsound.push(seed);
         } else {
             searched.found = Some(find);

@@ -30,7 +30,10 @@ pub(super) struct Simulator {
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Run {
     pub(super) seed: u64,
-    pub(super) failed: bool,
+    #[serde(default)]
+    failed: bool,
+    /// The scenario file that the guided search has written.
+    pub(super) file: Option<String>,
     pub(super) violation: Option<Violation>,
 }
 
@@ -88,27 +91,50 @@ impl Simulator {
         }
     }
 
-    /// Runs seeds in their order up to the first that fails, and begins none after `time_ms`.
+    /// Runs seeds in their order up to the first that fails, and begins none after `time_ms`. Returns
+    /// the number of runs, and the failure.
     pub(super) fn sweep(
         &self,
-        bug: Option<&Bug>,
+        bug: &Bug,
         scenario: &str,
         seeds: &Range<u64>,
         time_ms: u64,
-    ) -> Result<Vec<Run>, String> {
+    ) -> Result<(u64, Option<Run>), String> {
         let seeds = format!("{}..{}", seeds.start, seeds.end);
         let time = format!("{time_ms}ms");
         let arguments = ["sweep", "--scenario", scenario, "--seeds", &seeds, "--time", &time];
         let more = ["--max-failures", "1", "--jobs", "1", "--no-history", "--json"];
-        let output = self.run(bug, &[&arguments[..], &more].concat())?;
-        lines(&output, "run")
+        let output = self.run(Some(bug), &[&arguments[..], &more].concat())?;
+        let runs: Vec<Run> = lines(&output, "run")?;
+        Ok((runs.len() as u64, runs.into_iter().find(|run| run.failed)))
+    }
+
+    /// The same for a guided search with the first of `seeds`, and as many runs as there are seeds.
+    pub(super) fn explore(
+        &self,
+        bug: &Bug,
+        seeds: &Range<u64>,
+        time_ms: u64,
+    ) -> Result<(u64, Option<Run>), String> {
+        #[derive(Deserialize)]
+        struct Summary {
+            runs: u64,
+        }
+        let (seed, runs, time) =
+            (seeds.start.to_string(), (seeds.end - seeds.start).to_string(), format!("{time_ms}ms"));
+        let folder = self.tree.with_file_name("explored").join(&bug.name).display().to_string();
+        let arguments = ["explore", "--seed", &seed, "--runs", &runs, "--time", &time];
+        let more = ["--artifacts", &folder, "--jobs", "1", "--json"];
+        let output = self.run(Some(bug), &[&arguments[..], &more].concat())?;
+        let runs = lines(&output, "summary")?.iter().map(|summary: &Summary| summary.runs).sum();
+        Ok((runs, lines(&output, "failure")?.pop()))
     }
 
     /// Whether a seed holds without any bug.
     pub(super) fn holds(&self, scenario: &str, seed: u64) -> Result<bool, String> {
-        let seeds = format!("{seed}..{}", seed + 1);
-        let arguments = ["sweep", "--scenario", scenario, "--seeds", &seeds, "--jobs", "1", "--no-history"];
-        Ok(self.run(None, &arguments)?.status.success())
+        const INCONCLUSIVE: i32 = 5;
+        let output = self.run(None, &["--scenario", scenario, "--seed", &seed.to_string()])?;
+        Ok(matches!(output.status.code(), Some(0 | INCONCLUSIVE)))
     }
 
     /// The explanation of a run's violation, a line for each step.
@@ -130,11 +156,17 @@ impl Simulator {
     }
 
     /// Shrinks a drawn run for at most `time`, and keeps it in `folder`.
-    pub(super) fn shrink(&self, bug: &Bug, seed: u64, time: &str, folder: &Path) -> Result<Shrunk, String> {
+    pub(super) fn shrink(
+        &self,
+        bug: &Bug,
+        (scenario, seed): (&str, u64),
+        time: &str,
+        folder: &Path,
+    ) -> Result<Shrunk, String> {
         let seeds = format!("{seed}..{}", seed + 1);
         let folder = folder.display().to_string();
         let arguments =
-            ["sweep", "--scenario", "swarm", "--seeds", &seeds, "--jobs", "1", "--no-history", "--json"];
+            ["sweep", "--scenario", scenario, "--seeds", &seeds, "--jobs", "1", "--no-history", "--json"];
         let more = ["--shrink", "--shrink-time", time, "--artifacts", &folder];
         let output = self.run(Some(bug), &[&arguments[..], &more].concat())?;
         let shrunk = lines(&output, "shrunk")?.into_iter().next();

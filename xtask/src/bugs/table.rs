@@ -61,7 +61,7 @@ impl Trial<'_> {
             remarks.push(format!("seed {}, shrunk, does not replay as recorded", small.seed));
         }
         for searched in &self.searched {
-            for Find { seed, property, message } in &searched.others {
+            for Find { seed, property, message, .. } in &searched.others {
                 remarks.push(format!("seed {seed} violates another property: {property}: {message}"));
             }
             for seed in &searched.unsound {
@@ -106,7 +106,8 @@ pub(super) fn markdown(trials: &[Trial<'_>]) -> String {
     for trial in trials {
         let mut cells = trial.cells();
         cells[0] = format!("`{}`", cells[0]);
-        let _ = writeln!(out, "| {} | {} |", cells.join(" | "), trial.bug.wrong);
+        let source = trial.bug.source.as_ref().map(|url| format!(" [Source]({url}).")).unwrap_or_default();
+        let _ = writeln!(out, "| {} | {}{source} |", cells.join(" | "), trial.bug.wrong);
     }
     out
 }

@@ -22,8 +22,10 @@ pub(super) struct Plan {
     pub(super) ranges: u64,
     /// Largest number of seeds in a range.
     pub(super) seeds: u64,
-    /// Time that all ranges of one bug may take, in milliseconds.
+    /// Time that each range may take, in milliseconds.
     pub(super) time_ms: u64,
+    /// None leaves the choice to the catalogue.
+    pub(super) is_guided: Option<bool>,
     pub(super) shrink: Option<Shrink>,
 }
 
@@ -69,18 +71,24 @@ impl Plan {
     /// Searches for a bug in random scenarios. Checks its explanation and shrinks the failure, if
     /// wanted.
     pub(super) fn run<'a>(&self, simulator: &Simulator, bug: &'a Bug) -> Result<Trial<'a>, String> {
-        let (mut searched, mut time_left) = (Vec::new(), self.time_ms);
+        let mut searched = Vec::new();
         for range in 0..self.ranges {
             let first = self.from + range * APART;
             let seeds = first..first + self.seeds;
-            let result = search(simulator, bug, "swarm", &bug.breaks, seeds, time_left)?;
-            time_left = time_left.saturating_sub(result.time_ms);
+            let result = search(
+                simulator,
+                bug,
+                (!self.is_guided.unwrap_or(bug.guided)).then_some("swarm"),
+                &bug.breaks,
+                seeds,
+                self.time_ms,
+            )?;
             searched.push(result);
         }
         let explained = bug.explanation.as_ref().map(|expected| self.explain(simulator, bug, expected));
         let find = searched.iter().find_map(|range| range.found.as_ref());
         let small = match (&self.shrink, find) {
-            (Some(shrink), Some(find)) => Some(shrink.run(simulator, bug, find.seed)?),
+            (Some(shrink), Some(find)) => Some(shrink.run(simulator, bug, find)?),
             _ => None,
         };
         Ok(Trial { bug, searched, explained: explained.transpose()?, small })
@@ -88,7 +96,7 @@ impl Plan {
 
     fn explain(&self, simulator: &Simulator, bug: &Bug, expected: &Explanation) -> Result<Explained, String> {
         let Explanation { scenario, breaks, words } = expected;
-        let searched = search(simulator, bug, scenario, breaks, EXPLAINED_SEEDS, self.time_ms)?;
+        let searched = search(simulator, bug, Some(scenario), breaks, EXPLAINED_SEEDS, self.time_ms)?;
         let Some(find) = searched.found else {
             let (seeds, breaks) = (searched.seeds, breaks.join(" or "));
             let problem = Some(format!("none of {seeds} seeds of {scenario} violates {breaks}"));
@@ -106,8 +114,9 @@ impl Plan {
 }
 
 impl Shrink {
-    fn run(&self, simulator: &Simulator, bug: &Bug, seed: u64) -> Result<Small, String> {
-        let size = simulator.shrink(bug, seed, &self.time, &self.folder.join(&bug.name))?;
+    fn run(&self, simulator: &Simulator, bug: &Bug, find: &Find) -> Result<Small, String> {
+        let seed = find.seed;
+        let size = simulator.shrink(bug, (&find.scenario, seed), &self.time, &self.folder.join(&bug.name))?;
         let replays = simulator.replays(bug, &size)?;
         Ok(Small { seed, size, replays })
     }

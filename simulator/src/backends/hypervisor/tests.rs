@@ -398,6 +398,7 @@ fn vm_whose_deadline_passed_during_suspension_does_not_run_again() {
         facts[..],
         [
             Fact::DeadlineRaised { .. },
+            Fact::Boots { .. },
             Fact::RunStarted { .. },
             Fact::Frozen,
             Fact::RunFrozen { .. },

@@ -62,6 +62,15 @@ pub enum Fact {
         /// Its new deadline.
         deadline: Time,
     },
+    /// The spec of the next run.
+    Boots {
+        /// The run.
+        run: Run,
+        /// The hash of the spec.
+        spec: u64,
+        /// False if the artifact was built from another spec.
+        is_built_from_spec: bool,
+    },
     /// The artifact that the next run executes, if the VM is built.
     Executes {
         /// The run.

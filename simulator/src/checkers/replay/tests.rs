@@ -1,6 +1,6 @@
 //! Tests of the replica, with a fake node whose log the tests write. Other checkers use the fake node, too.
 
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use blixard_node::codec::encode_command;
 use blixard_node::command::{HostSpec, Placement};
@@ -8,6 +8,7 @@ use blixard_node::config::Settings;
 use blixard_node::ids::{ClientId, ClusterId, Incarnation};
 use blixard_node::level::Level;
 use blixard_node::spec::{Labels, VmSpec};
+use blixard_node::stored::Membership;
 
 use super::super::view::LogView;
 use super::*;
@@ -52,6 +53,11 @@ impl NodeView for Cluster {
     }
     fn replicates_to(&self, node: NodeId) -> bool {
         self.replicas.contains(&node)
+    }
+    fn membership(&self) -> &Membership {
+        static ALONE: LazyLock<Membership> =
+            LazyLock::new(|| Membership { voters: vec![NodeId(1)], ..Membership::default() });
+        &ALONE
     }
     fn level(&self) -> Level {
         self.level

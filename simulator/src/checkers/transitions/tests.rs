@@ -63,7 +63,7 @@ fn host_must_notice_that_its_assignments_have_changed() {
 }
 
 #[test]
-fn refusals_must_be_right_and_change_nothing() {
+fn refused_write_must_change_nothing() {
     let update = |expected| Write::StopVm { name: named("a"), generation: Some(Generation(expected)) };
     assert_eq!(checked(update(7), |_| ()), None);
     let found = checked(update(7), |state| edit(state, "a", |vm| vm.restarts = 1));

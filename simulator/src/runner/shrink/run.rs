@@ -7,7 +7,7 @@ use super::{Case, Goal, Search, Size};
 use crate::engine::SystemUnderTest;
 use crate::engine::report::Report;
 use crate::runner::Stopwatch;
-use crate::scenario::{Expect, Scenario};
+use crate::scenario::{Expect, FaultKind, Scenario};
 
 /// Options of the shrinker.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +46,8 @@ pub struct Shrunk {
     pub runs: u64,
     /// Whether the search hit the time limit. A longer search might find a smaller case.
     pub cut_short: bool,
+    /// The kind of the last fault that is left, and the run without that fault.
+    pub without_last_fault: Option<(FaultKind, Report)>,
 }
 
 /// The reason why a run cannot be shrunk.
@@ -97,7 +99,15 @@ pub fn shrink(
     };
     let before = Size::of(&first.scenario);
     let origin = (scenario.name.clone(), seed);
-    let mut best = Shrunk { report, before, size: before, runs: 2, cut_short: false, case: first.clone() };
+    let mut best = Shrunk {
+        report,
+        before,
+        size: before,
+        runs: 2,
+        cut_short: false,
+        without_last_fault: None,
+        case: first.clone(),
+    };
     best.finish(&origin);
     let mut search = Search::new(first, goal, fails_at);
     let mut tried = BTreeSet::new();
@@ -141,6 +151,11 @@ pub fn shrink(
         }
     }
     best.runs = runs;
+    let mut without = best.case.scenario.clone();
+    // The search may have cut the time that a cluster needs to recover.
+    without.run.liveness = without.run.liveness.max(scenario.run.liveness);
+    best.without_last_fault =
+        without.faults.pop().map(|fault| (fault.kind, system.run(&without, best.case.seed, None)));
     Ok(best)
 }
 

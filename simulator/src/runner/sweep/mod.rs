@@ -19,7 +19,7 @@ pub use seeds::Seeds;
 pub use totals::{Ending, FAILURES_KEPT, Failure, ScenarioTotals, Totals};
 
 use crate::engine::SystemUnderTest;
-use crate::engine::panics::{self, Caught};
+use crate::engine::panics;
 use crate::engine::report::Report;
 use crate::engine::run_timeout::{self, Cancel};
 use crate::runner::Stopwatch;
@@ -303,7 +303,7 @@ impl Sweep {
         let panicked = matches!(ran, Ok(Err(_)));
         let (report, diverged) = match ran {
             Ok(Ok(ran)) => ran,
-            Ok(Err(panic)) => (of_panic(name, seed, &panic), false),
+            Ok(Err(panic)) => (Report::of_panic(name, seed, &panic), false),
             Err(cancelled) => (Report::of_cancelled(name, seed, wall_us / 1_000, cancelled), false),
         };
         // Panics outside the node and cancelled runs are failures, even if the scenario expects a
@@ -311,12 +311,6 @@ impl Sweep {
         let failed = panicked || hung || diverged || !source.expects(report.outcome);
         FinishedRun { number, scenario: place, report, diverged, hung, failed, wall_us }
     }
-}
-
-/// The report of a run that panicked outside the node: in the simulator, in a checker, or in a
-/// custom node.
-fn of_panic(scenario: &str, seed: u64, panic: &Caught) -> Report {
-    Report::of_panic(scenario, seed, format!("the simulator panicked at {}: {}", panic.place, panic.message))
 }
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -43,7 +43,8 @@ impl SystemUnderTest for SeededSystem {
                 crate::engine::run_timeout::check(blixard_node::time::Time(events), events);
             });
         }
-        let mut report = Report::of_panic(&scenario.name, seed, "as told".into());
+        let panic = crate::engine::panics::Caught { message: "as told".into(), place: "a.rs:1".into() };
+        let mut report = Report::of_panic(&scenario.name, seed, &panic);
         if self.fails_from.is_none_or(|from| seed < from) {
             (report.outcome, report.violation) = (Outcome::Held, None);
         }

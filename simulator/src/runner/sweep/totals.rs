@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::engine::probes::Probe;
+use crate::engine::report::Item;
 use serde::{Deserialize, Serialize};
 
 use super::FinishedRun;
@@ -147,6 +148,9 @@ pub struct Totals {
     /// The number of runs that hit each probe.
     #[serde(with = "by_name")]
     pub probes: BTreeMap<Probe, u64>,
+    /// The number of runs in which each part of the interface occurred.
+    #[serde(default)]
+    pub reached: BTreeMap<String, u64>,
     /// The totals of each scenario, by index.
     pub shares: Vec<ScenarioTotals>,
 }
@@ -165,6 +169,9 @@ impl Totals {
         add(&mut self.buggify, &counts.buggify);
         for probe in counts.probes.iter() {
             *self.probes.entry(probe).or_default() += 1;
+        }
+        for (group, name) in &counts.reached {
+            *self.reached.entry(format!("{group} {name}")).or_default() += 1;
         }
         if self.shares.len() <= run.scenario {
             self.shares.resize(run.scenario + 1, ScenarioTotals::default());
@@ -186,6 +193,12 @@ impl Totals {
             self.failed.truncate(FAILURES_KEPT);
         }
         failure
+    }
+
+    /// The number of runs in which an item occurred.
+    #[must_use]
+    pub fn runs_with(&self, (group, name): Item) -> u64 {
+        self.reached.get(&format!("{group} {name}")).copied().unwrap_or(0)
     }
 
     /// The probes that no run has hit.

@@ -3,12 +3,15 @@
 //! Each feature is off in half of the seeds. A feature that is always on would hide bugs that only
 //! show without it (Groce et al., "Swarm Testing", ISSTA 2012).
 
+mod mutation;
 mod themes;
 
 use std::borrow::Cow;
 
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
+
+pub use mutation::mutate;
 
 use crate::scenario::{
     Among, Chance, Cluster, CrashPoint, Fault, FaultKind, Scenario, Spread, Swarm, Trigger, When,

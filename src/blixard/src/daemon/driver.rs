@@ -44,12 +44,7 @@ pub(super) struct Driver<C, N, D, H> {
 }
 
 impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
-    pub(super) fn new(mut runtime: Runtime<C, N, D, H>, mailbox: Mailbox) -> Self {
-        // The node only reports changes, and members that an earlier process knew are none.
-        let members = runtime.node().members();
-        if !members.is_empty() {
-            runtime.network().directory(members);
-        }
+    pub(super) fn new(runtime: Runtime<C, N, D, H>, mailbox: Mailbox) -> Self {
         Self { runtime, mailbox, waiting: BTreeMap::new(), next_ticket: 0, rooms: Default::default() }
     }
 

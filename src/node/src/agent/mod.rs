@@ -276,6 +276,11 @@ impl Agent {
         self.lease_end.is_some_and(|end| now < end)
     }
 
+    /// Such a VM must not be resumed: its supervisor may not have frozen it yet.
+    fn is_past_deadline(&self, local: &LocalVm, now: Time) -> bool {
+        local.deadline(self.lease_end.unwrap_or(now)) <= now
+    }
+
     fn list(&mut self, ctx: &mut Context<'_>) {
         self.list_at = ctx.now.boot + if self.listed { LIST_EVERY } else { FIRST_LIST_EVERY };
         // Earlier requests stay valid, because an answer may take longer than `LIST_EVERY`.

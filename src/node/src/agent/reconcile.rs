@@ -101,6 +101,7 @@ impl Agent {
             // Its memory and disks may take hours to arrive.
             VmState::Starting(..) if local.receives() => None,
             VmState::Starting(run, _) => is_due(START_TIMEOUT).then_some(Decision::KillUnready(run)),
+            VmState::Running(_) if self.is_past_deadline(local, now) => None,
             VmState::Running(run) => local.decide_move(run, now),
             VmState::Stopping(..) | VmState::Unknown(_) => None,
         }
@@ -387,6 +388,10 @@ impl Agent {
         // The completion of a stop follows, and confirms the end.
         if !matches!(local.state, VmState::Stopping(..)) {
             ctx.hit(Probe::VmExited);
+            if self.assignments != Assignments::Current {
+                // The restart policy comes with the next assignments.
+                local.early_exit = Some((run, *exit, truncate_reason(reason)));
+            }
             local.exited(*exit, reason, now);
             self.urgent = true;
         }

@@ -117,6 +117,9 @@ impl Agent {
         let paused: Vec<VmId> =
             self.vms.iter().filter(|(_, local)| is_paused(local)).map(|(vm, _)| *vm).collect();
         for vm in paused {
+            if self.is_past_deadline(&self.vms[&vm], ctx.now.boot) {
+                continue;
+            }
             ctx.hit(Probe::ResumedWithSpace);
             self.set_paused(vm, None, ctx);
         }

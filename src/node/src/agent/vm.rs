@@ -99,7 +99,7 @@ pub(super) struct LocalVm {
     /// The number of starts after the first one, under the current assignment.
     restarts: u32,
     pub(super) was_started: bool,
-    /// An exit that was reported before the agent had assignments.
+    /// An exit that was reported while the agent had no assignments.
     pub(super) early_exit: Option<(Run, Exit, String)>,
 }
 

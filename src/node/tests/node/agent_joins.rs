@@ -43,6 +43,18 @@ fn joining_node_asks_its_peers_in_turn_until_it_has_joined() {
 }
 
 #[test]
+fn member_repeats_its_announcement_at_growing_intervals() {
+    let mut agent = TestAgent::running(to_run_with_policy(RestartPolicy::Never));
+    agent.deliver(1, joined());
+    let before = agent.join_targets().len();
+    let repeated = [20, 20, 10, 20, 40, 20].map(|seconds| {
+        agent.run(secs(seconds));
+        agent.join_targets().len() - before
+    });
+    assert_eq!(repeated, [0, 1, 1, 2, 2, 3]);
+}
+
+#[test]
 fn refused_node_stops_asking() {
     let mut agent = TestAgent::joining(&[1, 2]);
     agent.run(INSTANT);
@@ -62,8 +74,8 @@ fn removed_host_with_an_ended_vm_is_refused() {
     agent.new_requests();
     agent.leader = None;
     agent.deliver(1, refused(None));
-    for pause in [SECOND, INSTANT] {
-        agent.run(pause);
+    for _ in 0..4 {
+        agent.run(SECOND + INSTANT);
         let asked = *agent.join_targets().last().expect("it asks again");
         agent.deliver(asked, refused(None));
     }

@@ -1,6 +1,7 @@
 //! VMs that exit and are not to be restarted, such as jobs that run once.
 
 use crate::agent_fixture::{TTL, TestAgent, run, to_run_with_policy};
+use crate::leader_fixture::Setup;
 use crate::prelude::*;
 use crate::state_fixture::{TestState, host};
 
@@ -87,4 +88,26 @@ fn restarted_agent_does_not_start_an_exited_vm() {
     agent
         .assign(vec![Assignment { generation: Generation(3), ..job(false) }])
         .expect_requests(["prepare 1/1"]);
+}
+
+#[test]
+fn vm_that_exits_without_a_lease_follows_its_restart_policy() {
+    let mut agent = TestAgent::running(Assignment { pinned: true, ..job(false) });
+    agent.leader = None;
+    agent.run(TTL + SECOND).set_running([]).vm_exits(run(1, 1), Exit::PoweredOff, "");
+    agent.leader = Some(NodeId(1));
+    agent.assign(vec![job(false)]).run(secs(20)).expect_phase(Phase::Exited);
+    let requests = agent.new_requests();
+    assert!(!requests.iter().any(|request| request.starts_with("start")), "{requests:?}");
+}
+
+/// The state after the host of an exited VM was lost.
+#[test]
+fn leader_finds_a_host_for_an_exited_vm_without_one() {
+    let mut setup = Setup::new(&[1], 2);
+    let vm = setup.vm("job", VmSpec { restart: RestartPolicy::Never, ..spec() }, None);
+    (vm.wanted, vm.phase, vm.ended) = (Wanted::Running, Phase::Exited, Some(vm.generation));
+    let mut leader = setup.lead();
+    let reply = leader.write(start("job"));
+    assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
 }

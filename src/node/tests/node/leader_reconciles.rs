@@ -69,7 +69,7 @@ fn new_hosts_become_learners_before_they_vote() {
     let mut setup = Setup::new(&[1], 3);
     setup.settings.voters_max = 3;
     let leader = setup.lead();
-    assert_eq!(leader.proposals(), ["learner 2", "learner 3"]);
+    assert_eq!(leader.proposals(), ["learner 2", "learner 3", "voter 2, voter 3", "leave joint"]);
     assert!(!leader.has(Probe::VotersSwapped));
 }
 

@@ -100,7 +100,7 @@ impl SimHypervisor {
         spec: &VmSpec,
         pinned: Option<&str>,
     ) -> Answer {
-        let own = self.is_built(run.vm).then(|| format!("sim-{:016x}", hash_of(&(run.vm, spec))));
+        let own = self.is_built(run.vm).then(|| artifact_of(run.vm, hash_of(spec)));
         let differs =
             own.is_some() && self.happens_rarely("hypervisor.builds_differ", self.faults.builds_differ);
         let built = match (own, pinned) {
@@ -216,6 +216,11 @@ impl SimHypervisor {
             let artifact = hash_of(artifact.as_str());
             self.record(now, Fact::Executes { run, artifact });
         }
+        if let Some(Prepared { spec, artifact, .. }) = self.building.prepared.get(&run.vm) {
+            let is_built_from_spec =
+                artifact.as_ref().is_none_or(|built| built.starts_with(&artifact_of(run.vm, *spec)));
+            self.record(now, Fact::Boots { run, spec: *spec, is_built_from_spec });
+        }
     }
 
     /// Whether there is space to record the end of a run.
@@ -240,6 +245,10 @@ impl SimHypervisor {
         self.record(now, Fact::Purged { run });
         self.answer(now, call, Ok(Done::Purged));
     }
+}
+
+fn artifact_of(vm: VmId, spec_hash: u64) -> String {
+    format!("sim-{:016x}", hash_of(&(vm, spec_hash)))
 }
 
 fn unknown(spec: &VmSpec) -> Option<HypervisorError> {

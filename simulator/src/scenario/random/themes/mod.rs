@@ -1,10 +1,11 @@
-//! Themes: five in eight random scenarios concentrate on one part of the system, with short times
+//! Themes: most random scenarios concentrate on one part of the system, with short times
 //! and frequent faults.
 //!
 //! Without a theme, a scenario has a little of everything. A theme makes rare combinations of two
 //! events frequent.
 
 mod consensus;
+mod features;
 mod hosts;
 mod leases;
 mod levels;
@@ -65,10 +66,11 @@ const THEMES: [Theme; 42] = [
 
 /// Applies a random theme to `scenario`, or none.
 pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
-    if rng.below(8) < 5
-        && let Some(theme) = rng.pick(&THEMES)
-    {
-        theme(scenario, rng);
+    match rng.below(100) {
+        0..50 => rng.pick(&THEMES).into_iter().for_each(|theme| theme(scenario, rng)),
+        50..78 => features::many_features(scenario, rng),
+        78 => features::large_state(scenario, rng),
+        _ => {}
     }
 }
 
@@ -93,7 +95,9 @@ fn clear_others(scenario: &mut Scenario, rng: &mut Rng) {
     if rng.ratio(1, 8) {
         return;
     }
-    const KEPT: [&str; 7] = [
+    const KEPT: [&str; 9] = [
+        "cluster.changes_max",
+        "workload.clean_up",
         "cluster.voters",
         "cluster.workers",
         "cluster.spares",

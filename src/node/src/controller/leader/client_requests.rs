@@ -115,7 +115,8 @@ impl Leader<'_> {
     fn placement_for(&self, write: &Write) -> Placement {
         let placed = match write {
             Write::StartVm { name, .. } => {
-                let is_free = |vm: &&Vm| vm.wanted == Wanted::Stopped && vm.assigned.is_none();
+                let is_free =
+                    |vm: &&Vm| (vm.wanted == Wanted::Stopped || vm.has_ended()) && vm.assigned.is_none();
                 self.state.vm(name).filter(is_free).map(|vm| self.place_new(vm))
             }
             Write::MoveVm { name, to, restart: false, live, .. } => {

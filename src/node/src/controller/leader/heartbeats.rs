@@ -42,7 +42,7 @@ impl Leader<'_> {
         }
         if !self.leader_state.pending_tasks.contains(&Task::RecordReports(from)) {
             let reports = new_reports(self.state, from, &heartbeat.reports);
-            if !reports.is_empty() {
+            if !reports.is_empty() && self.is_up_to_date() {
                 self.propose_task(Task::RecordReports(from), Action::Report { node: from, reports }, ctx);
             }
         }
@@ -115,6 +115,8 @@ fn new_reports(state: &State, node: NodeId, reports: &[VmReport]) -> Vec<VmRepor
         let vm = host.vm_name(report.run.vm).and_then(|name| state.vms.get(name));
         if new.len() < REPORTS_MAX
             && let Some(vm) = vm
+            // A heartbeat of an earlier process can arrive after those of the current one.
+            && report.generation >= vm.observed_generation
             && let report = limited(report)
             && vm.is_changed_by(node, &report)
         {
@@ -182,5 +184,19 @@ mod tests {
         let news = [report(ASSIGNED, Phase::Running), report(DELETED, Phase::Stopped), unknown];
         assert_eq!(new(HOST, &news), [ASSIGNED, DELETED]);
         assert_eq!(new(NodeId(9), &news), [], "no member");
+    }
+
+    #[test]
+    fn late_report_of_an_earlier_generation_is_not_proposed() {
+        let (run, phase) = (Run { vm: ASSIGNED, epoch: Epoch(1) }, Phase::Running);
+        let late = VmReport {
+            run,
+            generation: Generation(0),
+            phase,
+            reason: String::new(),
+            restarts: 0,
+            artifact: None,
+        };
+        assert_eq!(new_reports(&state(), HOST, &[late]), []);
     }
 }

@@ -21,7 +21,10 @@ use crate::stored::Membership;
 use crate::time::Duration;
 
 /// The interval of maintenance while the state does not change.
-const MAINTAIN_EVERY: Duration = Duration::from_millis(500);
+///
+/// It is a prime number, so that it is no multiple of the election timeout. No voter counts as reachable right
+/// after a quorum check. A leader that always looked then would never change the voters.
+const MAINTAIN_EVERY: Duration = Duration::from_millis(431);
 /// The most VMs that one command assigns.
 const PLACEMENTS_MAX: usize = 64;
 /// The interval at which the leader looks for VMs that are in the way of one that waits.
@@ -188,6 +191,14 @@ impl Leader<'_> {
         };
         let candidates: Vec<_> = self.state.hosts.iter().map(candidate).collect();
         let membership = self.consensus.log().membership();
+        // During an upgrade, a voter can be elected before it has its copy of the key for secrets. Only a leader
+        // with a copy can hand out further ones.
+        if !can_open(ctx.id())
+            && self.state.key_of(ctx.id()).is_some()
+            && let Some(to) = voters::successor(membership, &candidates, &membership.voters)
+        {
+            return self.consensus.transfer_leader(to);
+        }
         match voters::next_step(ctx.id(), membership, &candidates, self.state.settings.voters_max) {
             Some(voters::Step::Change(change)) => {
                 let has = |kind| change.changes.iter().any(|single| single.change_type == kind);

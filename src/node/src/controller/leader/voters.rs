@@ -123,7 +123,7 @@ fn target_voters(
 }
 
 /// The first target voter that can lead now.
-fn successor(membership: &Membership, members: &[Candidate], target: &[NodeId]) -> Option<NodeId> {
+pub(super) fn successor(membership: &Membership, members: &[Candidate], target: &[NodeId]) -> Option<NodeId> {
     let can_lead = |node: &&NodeId| {
         let ready = |member: &Candidate| member.available && member.caught_up && member.reachable;
         membership.voters.contains(node)

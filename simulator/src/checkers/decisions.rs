@@ -1,0 +1,108 @@
+//! Decisions: a leader proposes the host that the model chooses, finds one whenever there is one, and stops no more
+//! VMs than a more important one needs.
+
+use std::cmp::Reverse;
+
+use blixard_node::command::{Action, Placement, VmPlacement};
+use blixard_node::ids::NodeId;
+use blixard_node::request::Write;
+use blixard_node::spec::VmName;
+use blixard_node::state::{State, Vm};
+
+use super::Finding;
+use super::model::room::Room;
+use super::model::{host_of, needs_host, should_run};
+
+/// Checks a proposal against the state that the leader had when it decided.
+pub(super) fn check(state: &State, action: &Action) -> Result<(), Finding> {
+    match action {
+        Action::Client { write, placement, .. } => for_client(state, write, placement),
+        Action::Assign { placements } => assignments(state, placements),
+        Action::MakeRoom { name, vms } => made_room(state, name, vms),
+        _ => Ok(()),
+    }
+}
+
+fn priority(vm: &Vm) -> i64 {
+    vm.spec.scheduling.priority
+}
+
+fn wrong(vm: &Vm, message: String) -> Result<(), Finding> {
+    Err(Finding::new("decisions", message).vm(vm.id))
+}
+
+fn compare(vm: &Vm, chosen: Option<NodeId>, expected: Option<NodeId>) -> Result<(), Finding> {
+    if chosen == expected {
+        return Ok(());
+    }
+    let words = |host: Option<NodeId>| host.map_or("no host".into(), |node| format!("host {}", node.0));
+    wrong(vm, format!("should get {}, but the leader chose {}", words(expected), words(chosen)))
+}
+
+/// The host that the VM moves to, or else the best one.
+fn best(room: &Room<'_>, vm: &Vm) -> Option<NodeId> {
+    vm.moves_to.filter(|to| room.fits(vm, *to)).or_else(|| room.best(vm, room.hosts_for(vm)))
+}
+
+fn for_client(state: &State, write: &Write, placement: &Placement) -> Result<(), Finding> {
+    let (Write::StartVm { name, .. } | Write::MoveVm { name, .. }) = write else { return Ok(()) };
+    let Some(vm) = state.vms.get(name) else { return Ok(()) };
+    let chosen = if let Placement::On(node) = placement { Some(*node) } else { None };
+    match (write, host_of(vm)) {
+        (Write::StartVm { .. }, None) if !should_run(vm) => {
+            let waits =
+                state.vms.values().any(|other| priority(other) > priority(vm) && needs_host(state, other));
+            compare(vm, chosen, best(&Room::of(state), vm).filter(|_| !waits))
+        }
+        (Write::MoveVm { to, restart: false, live, .. }, Some(own)) => {
+            let room = Room::of(state);
+            let fits =
+                |node: &NodeId| if *live { room.fits_with_volumes(vm, *node) } else { room.fits(vm, *node) };
+            let meant =
+                state.hosts.keys().copied().filter(|node| *node != own && to.is_none_or(|to| to == *node));
+            compare(vm, chosen, room.best(vm, meant.filter(fits)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waiting VMs get their hosts in the order of their priorities. Later commands may have the last ones.
+fn assignments(state: &State, mut placements: &[VmPlacement]) -> Result<(), Finding> {
+    let mut waiting: Vec<&Vm> =
+        state.vms.values().map(AsRef::as_ref).filter(|vm| needs_host(state, vm)).collect();
+    waiting.sort_by_key(|vm| Reverse(priority(vm)));
+    let mut room = Room::of(state);
+    for vm in waiting {
+        let Some((next, rest)) = placements.split_first() else { break };
+        let chosen = (next.vm == vm.id).then_some(next.to);
+        compare(vm, chosen, best(&room, vm))?;
+        if let Some(node) = chosen {
+            room.add(vm, node);
+            placements = rest;
+        }
+    }
+    match placements.first().and_then(|placement| state.vms.get(&placement.name)) {
+        Some(vm) => wrong(vm, "got a host from the leader, although it needs none".into()),
+        None => Ok(()),
+    }
+}
+
+fn made_room(state: &State, name: &VmName, stopped: &[VmPlacement]) -> Result<(), Finding> {
+    let (Some(vm), Some(node)) = (state.vms.get(name), stopped.first().map(|first| first.to)) else {
+        return Ok(());
+    };
+    let room = Room::of(state);
+    let stops = |other: &Vm| stopped.iter().any(|stopped| stopped.vm == other.id);
+    if room.hosts_for(vm).next().is_some() || !room.without(node, stops).fits(vm, node) {
+        return wrong(vm, format!("gains nothing from the VMs that stop for it on host {}", node.0));
+    }
+    let could_stay =
+        |kept: &Vm| room.without(node, |other| stops(other) && other.id != kept.id).fits(vm, node);
+    let is_wrong = |other: &&&Vm| stops(other) && (priority(other) >= priority(vm) || could_stay(other));
+    match room.on(node).iter().find(is_wrong) {
+        Some(other) => {
+            wrong(other, format!("stops for VM {name}, although it is as important or not in the way"))
+        }
+        None => Ok(()),
+    }
+}

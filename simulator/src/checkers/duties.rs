@@ -1,0 +1,115 @@
+//! Duties: a leader marks silent hosts lost, assigns waiting VMs and finishes membership changes in time, also
+//! while faults go on.
+//!
+//! Only time in which the leader has committed all its entries counts. A leader without a majority can do no more
+//! than propose.
+
+use std::collections::BTreeSet;
+
+use blixard_node::ids::NodeId;
+use blixard_node::state::State;
+use blixard_node::stored::Membership;
+use blixard_node::time::{Duration, Time};
+
+use super::Finding;
+use super::missing::{Missing, Overdue};
+use super::model::room::Room;
+use super::model::{hosts_of, needs_host};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The time that a leader has to propose a step.
+const STEP_MAX: Duration = Duration::from_secs(2);
+
+/// The duties of one leader in one term.
+#[derive(Debug, Default)]
+pub(super) struct Duties {
+    next_look: Time,
+    skipped_looks: u64,
+    steps: Overdue,
+    losses: Overdue,
+    /// The hosts whose heartbeats have arrived since the last look.
+    reachable: BTreeSet<NodeId>,
+}
+
+impl Duties {
+    /// The duties of a leader that first tries to transfer leadership.
+    pub(super) fn after_transfer(takes: Duration) -> Self {
+        Self { skipped_looks: takes.0.div_ceil(LOOK_EVERY.0), ..Self::default() }
+    }
+
+    pub(super) fn heartbeat(&mut self, from: NodeId) {
+        self.reachable.insert(from);
+    }
+
+    /// The leader has finished a turn, and has applied its whole log.
+    pub(super) fn idle(
+        &mut self,
+        now: Time,
+        leader: NodeId,
+        state: &State,
+        members: &Membership,
+    ) -> Result<(), Finding> {
+        // A leader that leaves accepts no proposals while it transfers leadership.
+        if now < self.next_look || state.hosts.get(&leader).is_none_or(|host| host.leaving) {
+            return Ok(());
+        }
+        self.next_look = Time((now.0 + 1).next_multiple_of(LOOK_EVERY.0));
+        if self.skipped_looks > 0 {
+            self.skipped_looks -= 1;
+            return Ok(());
+        }
+        let settings = &state.settings;
+        let wait = (settings.lease_ttl.0 + settings.kill_grace.0).max(settings.earlier_lease.0);
+        // The leader allows for the drift, and its own clock may be the slow one.
+        let wait = wait + wait / 1_000_000 * 3 * u64::from(settings.clock_drift_ppm);
+        self.reachable.insert(leader);
+        let silent = losses(leader, state, &std::mem::take(&mut self.reachable));
+        let all = [(&mut self.steps, steps(leader, state, members), 0), (&mut self.losses, silent, wait)];
+        for (overdue, missing, wait) in all {
+            overdue.look(now, &missing);
+            let is_late = |missing: &&Missing| overdue.of(missing).1 * LOOK_EVERY.0 > wait + STEP_MAX.0;
+            if let Some(late) = missing.iter().find(is_late) {
+                return Err(late.finding("duties", overdue.of(late).0));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The hosts that the leader has to mark lost, unless they become reachable.
+pub(super) fn losses(leader: NodeId, state: &State, reachable: &BTreeSet<NodeId>) -> Vec<Missing> {
+    let silent = state.hosts.iter().filter(|(node, host)| !host.lost && !reachable.contains(node));
+    silent
+        .map(|(NodeId(id), _)| {
+            Missing::new(format!("host {id} is silent"), leader, format!("mark host {id} lost"))
+        })
+        .collect()
+}
+
+/// The steps for which a leader needs no other host than its majority.
+pub(super) fn steps(leader: NodeId, state: &State, members: &Membership) -> Vec<Missing> {
+    let mut missing = Vec::new();
+    let mut room = None;
+    for vm in state.vms.values().filter(|vm| needs_host(state, vm)) {
+        if let Some(node) = room.get_or_insert_with(|| Room::of(state)).hosts_for(vm).next() {
+            let problem = format!("VM {} waits, although host {} has room", vm.name, node.0);
+            missing.push(Missing::new(problem, leader, format!("assign VM {}", vm.name)));
+        }
+    }
+    if !members.voters_outgoing.is_empty() {
+        missing.push(Missing::new("a joint change is open", leader, "leave the joint change"));
+    }
+    for (node, _) in state.hosts.iter().filter(|(_, host)| host.leaving && !host.awaited) {
+        let has_replica = [&members.voters, &members.voters_outgoing, &members.learners]
+            .iter()
+            .any(|all| all.contains(node));
+        if !has_replica && !state.vms.values().any(|vm| hosts_of(vm).any(|host| host == *node)) {
+            missing.push(Missing::new(
+                format!("host {} is still leaving", node.0),
+                leader,
+                format!("remove host {}", node.0),
+            ));
+        }
+    }
+    missing
+}

@@ -1,0 +1,138 @@
+//! The hosts that can take a VM, and the best of them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use blixard_node::ids::NodeId;
+use blixard_node::level::Level;
+use blixard_node::spec::{Port, Resources};
+use blixard_node::state::{State, Vm};
+
+use super::{home, host_of, keepers, limits};
+
+/// The VMs of each host.
+#[derive(Clone, Debug)]
+pub(in crate::checkers) struct Room<'a> {
+    state: &'a State,
+    assigned: BTreeMap<NodeId, Vec<&'a Vm>>,
+    /// The VMs that move while they run. They take room on two hosts.
+    moving: Vec<(NodeId, &'a Vm)>,
+}
+
+impl<'a> Room<'a> {
+    pub(in crate::checkers) fn of(state: &'a State) -> Self {
+        let mut room = Self { state, assigned: BTreeMap::new(), moving: Vec::new() };
+        for vm in state.vms.values() {
+            host_of(vm).into_iter().for_each(|node| room.add(vm, node));
+            room.moving.extend(vm.receiver.map(|(node, _)| (node, &**vm)));
+        }
+        room
+    }
+
+    pub(in crate::checkers) fn add(&mut self, vm: &'a Vm, node: NodeId) {
+        self.assigned.entry(node).or_default().push(vm);
+    }
+
+    /// The room after some VMs have left a host.
+    pub(in crate::checkers) fn without(&self, node: NodeId, leaves: impl Fn(&Vm) -> bool) -> Self {
+        let mut room = self.clone();
+        room.assigned.entry(node).or_default().retain(|vm| !leaves(vm));
+        room
+    }
+
+    pub(in crate::checkers) fn on(&self, node: NodeId) -> &[&'a Vm] {
+        self.assigned.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The VMs that take room on a host.
+    fn taking(&self, node: NodeId) -> impl Iterator<Item = &'a Vm> {
+        let arriving = self.moving.iter().filter(move |(to, _)| *to == node).map(|(_, vm)| *vm);
+        self.on(node).iter().copied().chain(arriving)
+    }
+
+    pub(in crate::checkers) fn used(&self, node: NodeId) -> Resources {
+        self.taking(node).fold(Resources::default(), |sum, vm| Resources {
+            vcpus: sum.vcpus.saturating_add(vm.spec.resources.vcpus),
+            memory_mib: sum.memory_mib.saturating_add(vm.spec.resources.memory_mib),
+        })
+    }
+
+    /// The hosts on which the VM can start.
+    pub(in crate::checkers) fn hosts_for(&self, vm: &Vm) -> impl Iterator<Item = NodeId> {
+        self.state.hosts.keys().copied().filter(move |node| self.fits(vm, *node))
+    }
+
+    pub(in crate::checkers) fn fits(&self, vm: &Vm, node: NodeId) -> bool {
+        self.fits_with_volumes(vm, node) && self.has_volumes(vm, node)
+    }
+
+    /// Whether a host can take a VM that brings its volumes along.
+    pub(in crate::checkers) fn fits_with_volumes(&self, vm: &Vm, node: NodeId) -> bool {
+        let Some(host) = self.state.hosts.get(&node) else { return false };
+        let (spec, offers, used) = (&vm.spec, &host.spec, self.used(node));
+        let has_label = |key: &str, value: &str| offers.labels.get(key).is_some_and(|has| has == value);
+        let is_taken = |port: &Port| {
+            let mut taken = self.taking(node).flat_map(|other| &other.spec.ports);
+            taken.any(|other| (other.host, other.protocol) == (port.host, port.protocol))
+        };
+        // The room of a VM that stops is reserved for VMs with a higher priority.
+        let reserves = |other: &&Vm| {
+            (other.moves_to, host_of(other)) == (Some(node), Some(node))
+                && other.spec.scheduling.priority >= spec.scheduling.priority
+        };
+        let bytes = |vm: &Vm| limits::VM_BYTES_ON_HOST + limits::size(&vm.spec);
+        let apart = &spec.scheduling.anti_affinity;
+        !(host.lost || host.leaving || host.cordoned)
+            && spec.resources.vcpus <= offers.capacity.vcpus.saturating_sub(used.vcpus)
+            && spec.resources.memory_mib <= offers.capacity.memory_mib.saturating_sub(used.memory_mib)
+            && has_label(&format!("hypervisor.{}", spec.hypervisor), "true")
+            && spec.requires.iter().all(|(key, value)| has_label(key, value))
+            && !spec.ports.iter().any(is_taken)
+            && !self.on(node).iter().any(reserves)
+            && (self.state.level < Level::STATE_LIMITS
+                || self.taking(node).map(bytes).sum::<u64>() + bytes(vm)
+                    <= self.state.settings.host_bytes_max)
+            && (apart.is_empty() || self.neighbours(vm, node, apart) == Some(0))
+            && !self.state.hosts.values().any(|host| host.awaited)
+    }
+
+    /// Whether the VM finds its volumes on the host, or has none for certain.
+    fn has_volumes(&self, vm: &Vm, node: NodeId) -> bool {
+        let has_not_reported = |node| {
+            let host = self.state.hosts.get(node);
+            host.is_some_and(|host| host.volumes.is_none() && !host.lost && host.incarnation.0 != 0)
+        };
+        match home(vm) {
+            Some(home) => home == node,
+            None if self.state.level < Level::VOLUMES => true,
+            None if vm.hosts.iter().any(has_not_reported) => false,
+            None => keepers(self.state, vm).iter().all(|keeper| *keeper == node),
+        }
+    }
+
+    /// The number of other VMs of the group on hosts with the same value of `label`. None if the host does not
+    /// have the label.
+    fn neighbours(&self, vm: &Vm, node: NodeId, label: &str) -> Option<usize> {
+        let value = |node: NodeId| match label {
+            "host" => Some((Some(node), "")),
+            _ => Some((None, self.state.hosts.get(&node)?.spec.labels.get(label)?.as_str())),
+        };
+        let own = value(node)?;
+        let near = self.assigned.iter().filter(|(other, _)| value(**other) == Some(own));
+        let belongs =
+            |other: &&&Vm| other.id != vm.id && other.spec.scheduling.labels == vm.spec.scheduling.labels;
+        Some(near.flat_map(|(_, vms)| vms).filter(belongs).count())
+    }
+
+    /// The best of `hosts`: the fewest VMs of the group, enough disk space, the fewest VMs, the most free memory.
+    pub(in crate::checkers) fn best(&self, vm: &Vm, hosts: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let spread = &vm.spec.scheduling.spread;
+        hosts.min_by_key(|node| {
+            let near =
+                if spread.is_empty() { 0 } else { self.neighbours(vm, *node, spread).unwrap_or(usize::MAX) };
+            let offers = &self.state.hosts[node].spec;
+            let free = offers.capacity.memory_mib.saturating_sub(self.used(*node).memory_mib);
+            (near, offers.is_low_on_space(), self.on(*node).len(), Reverse(free))
+        })
+    }
+}

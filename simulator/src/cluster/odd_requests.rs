@@ -1,0 +1,140 @@
+//! Requests that the usual clients never send: rare reads, values at their limits, mistakes of operators, and
+//! retries that come very late. Nobody waits for their answers, but the checkers see them.
+
+use std::sync::Arc;
+
+use blixard_node::ids::{ClientId, Generation, NodeId, RequestId, Revision, Ticket};
+use blixard_node::request::{Consistency, Read, Request, VmPage, Write};
+use blixard_node::rng::Rng;
+use blixard_node::spec::VmName;
+
+use super::Cluster;
+use super::host::private_key;
+use crate::engine::Simulation;
+use crate::workload::{draw, limits};
+
+/// The first ticket. Those of people come after these, and the clients' before them.
+const TICKETS: u64 = 1 << 60;
+/// The number of requests of one fault.
+const REQUESTS: usize = 8;
+/// The ID of no host.
+const NOBODY: NodeId = NodeId(999);
+
+impl Simulation<'_, Cluster> {
+    /// Sends a few requests at once. The new writes among them share a session, and may overtake each other.
+    pub(super) fn send_odd_requests(&mut self, rng: &mut Rng) {
+        let (client, born) = (ClientId(rng.u64()), self.system.checkers.newest_revision());
+        for sequence in 1..=REQUESTS as u64 {
+            let id = RequestId { client, sequence, born };
+            let request =
+                if rng.ratio(1, 5) { self.late_retry(rng) } else { Some(self.odd_request(id, rng)) };
+            if let (Some(request), Some(to)) = (request, rng.pick(&self.system.askable).copied()) {
+                self.system.odd_requests += 1;
+                self.ask(to, Ticket(TICKETS + self.system.odd_requests), 0, request);
+            }
+        }
+    }
+
+    pub(super) fn odd_request(&self, id: RequestId, rng: &mut Rng) -> Request {
+        match rng.below(24) {
+            0 => Request::TransferLeader { to: Some(self.any_node(rng)) },
+            1 => Request::Backup { from: Revision(id.born.0.saturating_sub(rng.below(3))) },
+            2..=4 => Request::Write { id, write: self.mistake(rng) },
+            5..=14 => Request::Write { id, write: self.odd_write(rng) },
+            _ => self.odd_read(rng),
+        }
+    }
+
+    /// A member, a former one, or a node that never was one.
+    fn any_node(&self, rng: &mut Rng) -> NodeId {
+        NodeId(rng.between(1, self.system.homes.len() as u64))
+    }
+
+    /// A write that was applied before, or another one under its ID.
+    fn late_retry(&self, rng: &mut Rng) -> Option<Request> {
+        let ages = 1 << rng.below(10);
+        let (id, write) = self.system.checkers.applied_write(rng.below(ages) as usize)?;
+        let mut write = write.clone();
+        if rng.ratio(1, 3) {
+            change_one_field(&mut write, rng);
+        }
+        Some(Request::Write { id, write })
+    }
+
+    /// A write about a host that takes nothing away from the cluster.
+    fn mistake(&self, rng: &mut Rng) -> Write {
+        match rng.below(5) {
+            0 => Write::RemoveHost { node: if self.hosts.len() == 1 { self.hosts[0].node } else { NOBODY } },
+            1 => Write::MarkHostLost { node: NOBODY },
+            2 => Write::ChooseVolumes { name: odd_name(rng), node: NOBODY, generation: None },
+            3 => Write::SetRecoveryKey { key: private_key(NodeId(NOBODY.0 + rng.below(2))).public() },
+            _ => {
+                let reason = "x".repeat([0, 256, 257][rng.below(3) as usize]);
+                Write::CordonHost { node: self.any_node(rng), cordoned: rng.ratio(1, 4), reason }
+            }
+        }
+    }
+
+    fn odd_write(&self, rng: &mut Rng) -> Write {
+        let name = odd_name(rng);
+        let generation = rng.ratio(1, 4).then(|| Generation([0, 1, 2, u64::MAX][rng.below(4) as usize]));
+        let mut spec = draw::spec(&self.scenario.workload, &name, rng);
+        limits::stretch(Arc::make_mut(&mut spec), rng);
+        match rng.below(10) {
+            0..=2 => Write::CreateVm { name, spec },
+            3 => Write::UpdateVm { name, generation, spec },
+            4 => {
+                let current = self.system.checkers.state().and_then(|state| state.vm(&name));
+                let same = current.map(|vm| vm.spec.clone()).filter(|spec| spec.secrets.is_empty());
+                Write::UpdateVm { name, generation, spec: same.unwrap_or(spec) }
+            }
+            5 | 6 => Write::StartVm { name, generation },
+            7 => Write::StopVm { name, generation },
+            _ => Write::DeleteVm { name, generation, keep_volumes: rng.ratio(1, 4) },
+        }
+    }
+
+    fn odd_read(&self, rng: &mut Rng) -> Request {
+        let of_client = VmName::new(format!("vm-{}", rng.below(self.scenario.workload.vms))).ok();
+        let name = of_client.filter(|_| rng.ratio(3, 4)).unwrap_or_else(|| odd_name(rng));
+        let size = [0, 1, 3_000, u64::MAX][rng.below(4) as usize];
+        let read = match rng.below(7) {
+            0 => Read::GetVm { name },
+            1 => Read::VmEvents { name },
+            2 => Read::Volumes { vm: rng.ratio(1, 2).then_some(name) },
+            3 => Read::Changes { max: size as u32 },
+            4 => {
+                let after = rng.ratio(1, 2).then_some(name);
+                Read::ListVms(VmPage { after, bytes_max: Some(size), without_payloads: rng.ratio(1, 2) })
+            }
+            _ => Read::ClusterStatus,
+        };
+        let consistency = if rng.ratio(1, 3) { Consistency::Stale } else { Consistency::Linearizable };
+        Request::Read { read, consistency }
+    }
+}
+
+/// The shortest name, the longest one, or one that all names of the clients begin with.
+fn odd_name(rng: &mut Rng) -> VmName {
+    let names = ["0".into(), "z".repeat(VmName::LEN_MAX), "vm".into()];
+    VmName::new(names[rng.below(3) as usize].clone()).expect("a name")
+}
+
+fn change_one_field(write: &mut Write, rng: &mut Rng) {
+    match write {
+        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } => {
+            let secrets = spec.secrets.clone();
+            limits::stretch(Arc::make_mut(spec), rng);
+            // The cluster keeps nothing by which it could compare their values.
+            Arc::make_mut(spec).secrets = secrets;
+        }
+        Write::StartVm { generation, .. } | Write::StopVm { generation, .. } => {
+            *generation = generation.xor(Some(Generation(1)));
+        }
+        Write::DeleteVm { keep_volumes: flag, .. } | Write::CordonHost { cordoned: flag, .. } => {
+            *flag ^= true;
+        }
+        Write::MoveVm { live, restart, .. } => *(if rng.ratio(1, 2) { live } else { restart }) ^= true,
+        _ => *write = Write::RemoveHost { node: NOBODY },
+    }
+}

@@ -1,0 +1,163 @@
+//! Guided search: runs that reach rare features are kept, mutated and run again.
+//!
+//! The search is deterministic on any number of threads. Each run is drawn from the results of all runs up to
+//! [`WINDOW`] runs before it, and results count in the order of the runs.
+
+mod corpus;
+mod features;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::mpsc;
+
+use blixard_node::rng::Rng;
+use serde::{Deserialize, Serialize};
+
+use super::shrink::Goal;
+use crate::engine::report::Report;
+use crate::engine::{SystemUnderTest, panics};
+use crate::scenario::{Expect, Scenario, random};
+use corpus::Corpus;
+use features::{Collector, Features};
+
+/// The number of runs that are drawn in advance. More threads than that have no work.
+pub const WINDOW: usize = 32;
+
+/// The state of a search. A copy of it continues with the same runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Search {
+    seed: u64,
+    /// The number of finished runs.
+    runs: u64,
+    corpus: Corpus,
+    /// The families and the scenario files of the next runs.
+    next: VecDeque<(u64, String)>,
+}
+
+/// A run with a violation.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// The scenario, with its seed and its result.
+    pub scenario: Scenario,
+    /// The report of the run.
+    pub report: Report,
+}
+
+impl Search {
+    /// A search that begins with `corpus`, each scenario with a new seed.
+    #[must_use]
+    pub fn new(seed: u64, mut corpus: Vec<Scenario>) -> Self {
+        let mut search = Self { seed, runs: 0, corpus: Corpus::default(), next: VecDeque::new() };
+        let mut rng = Rng::new(seed, u64::MAX);
+        rng.shuffle(&mut corpus);
+        corpus.iter().for_each(|scenario| search.plan(None, scenario, &mut rng));
+        search
+    }
+
+    /// Reads a state that was written as JSON.
+    ///
+    /// # Errors
+    /// The text is damaged, or from another version.
+    pub fn from_json(text: &str) -> Result<Self, String> {
+        let search: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        for scenario in search.corpus().chain(search.next.iter().map(|(_, text)| text.as_str())) {
+            Scenario::parse("a scenario", scenario).map_err(|error| error.to_string())?;
+        }
+        Ok(search)
+    }
+
+    /// The number of finished runs.
+    #[must_use]
+    pub fn runs(&self) -> u64 {
+        self.runs
+    }
+
+    /// The number of features that the runs have reached.
+    #[must_use]
+    pub fn features(&self) -> usize {
+        self.corpus.features()
+    }
+
+    /// The scenario files of the corpus.
+    pub fn corpus(&self) -> impl Iterator<Item = &str> {
+        self.corpus.scenarios()
+    }
+
+    /// Continues until a run fails, or until `goes_on` returns false. That is asked before each run counts.
+    pub fn run(
+        &mut self,
+        system: &dyn SystemUnderTest,
+        jobs: usize,
+        goes_on: &mut dyn FnMut(&Self) -> bool,
+    ) -> Option<Found> {
+        std::thread::scope(|scope| {
+            let (sender, results) = mpsc::channel();
+            let (mut begun, mut active, mut finished) = (self.runs, 0, BTreeMap::new());
+            while goes_on(self) {
+                self.fill_window();
+                let (report, features) = loop {
+                    if let Some(result) = finished.remove(&self.runs) {
+                        break result;
+                    }
+                    while let Some((_, text)) =
+                        self.next.get((begun - self.runs) as usize).filter(|_| active < jobs.max(1))
+                    {
+                        let (scenario, sender, number) = (parsed(text), sender.clone(), begun);
+                        // After the end of the search, nobody needs the result.
+                        scope.spawn(move || drop(sender.send((number, run_one(system, &scenario)))));
+                        (begun, active) = (begun + 1, active + 1);
+                    }
+                    finished.extend(results.recv());
+                    active -= 1;
+                };
+                let (family, scenario) = self.next.pop_front()?;
+                self.runs += 1;
+                if let Some(Goal { outcome, property }) = Goal::of(&report) {
+                    let expect = Expect {
+                        outcome,
+                        property: property.into(),
+                        trace: format!("{:016x}", report.trace_hash),
+                    };
+                    return Some(Found { scenario: Scenario { expect, ..parsed(&scenario) }, report });
+                }
+                self.corpus.add(family, scenario, features);
+            }
+            None
+        })
+    }
+
+    fn fill_window(&mut self) {
+        while self.next.len() < WINDOW {
+            let mut rng = Rng::new(self.seed, self.runs + self.next.len() as u64);
+            let fresh = random::draw(rng.u64());
+            // Fresh scenarios bring what no mutation of the corpus leads to.
+            let parent = if rng.ratio(1, 4) { None } else { self.corpus.draw(&mut rng) };
+            let mutated = parent.map(|(_, parent)| random::mutate(&parsed(parent), &fresh, &mut rng));
+            self.plan(parent.map(|(family, _)| family), &mutated.unwrap_or(fresh), &mut rng);
+        }
+    }
+
+    fn plan(&mut self, family: Option<u64>, scenario: &Scenario, rng: &mut Rng) {
+        let seed = rng.below(1 << 32);
+        let (name, description) = (format!("explored-{seed}"), "From the guided search.".into());
+        let resolved = random::resolve(scenario, seed).into_owned();
+        self.next.push_back((
+            family.unwrap_or(seed),
+            Scenario { name, description, seed: Some(seed), ..resolved }.to_toml(),
+        ));
+    }
+}
+
+fn parsed(text: &str) -> Scenario {
+    Scenario::parse("a scenario", text).expect("invariant: a search contains only valid scenarios")
+}
+
+fn run_one(system: &dyn SystemUnderTest, scenario: &Scenario) -> (Report, Features) {
+    let (seed, mut collector) = (scenario.seed.unwrap_or(0), Collector::default());
+    let report = panics::caught(|| system.run(scenario, seed, Some(&mut collector)));
+    let report = report.unwrap_or_else(|panic| Report::of_panic(&scenario.name, seed, &panic));
+    let features = collector.finish(&report);
+    (report, features)
+}
+
+#[cfg(test)]
+mod tests;

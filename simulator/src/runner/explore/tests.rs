@@ -1,0 +1,37 @@
+use super::*;
+use crate::scenario::Outcome;
+use crate::trace::Sink;
+
+/// A system whose features are the kinds of its faults. It panics in one of so many seeds.
+struct Fake(u64);
+
+impl SystemUnderTest for Fake {
+    fn run(&self, scenario: &Scenario, seed: u64, _: Option<&mut dyn Sink>) -> Report {
+        assert!(seed % self.0 != 1, "an injected bug");
+        let mut report = Report::default();
+        report.counts.reached = scenario.faults.iter().map(|fault| ("fault", fault.kind.word())).collect();
+        report
+    }
+}
+
+fn after(mut search: Search, runs: u64, jobs: usize) -> Search {
+    assert!(search.run(&Fake(1), jobs, &mut |search| search.runs() < runs).is_none());
+    search
+}
+
+#[test]
+fn search_is_the_same_on_any_number_of_threads_and_after_a_break() {
+    let whole = after(Search::new(7, Vec::new()), 120, 1);
+    let saved = serde_json::to_string(&after(Search::new(7, Vec::new()), 50, 3)).unwrap();
+    assert!(whole == after(Search::from_json(&saved).unwrap(), 120, 8));
+    assert!(!whole.corpus().eq(after(Search::new(8, Vec::new()), 120, 1).corpus()));
+    assert!(Search::from_json(&saved.replacen("[run]", "[walk]", 1)).is_err());
+}
+
+#[test]
+fn search_returns_each_failure_once_with_its_seed() {
+    let mut search = Search::new(7, Vec::new());
+    let [first, second] = [1, 4].map(|jobs| search.run(&Fake(10), jobs, &mut |_| true).unwrap().scenario);
+    assert_eq!((first.seed.unwrap() % 10, first.expect.outcome), (1, Outcome::Safety));
+    assert_ne!(first.seed, second.seed);
+}

@@ -96,7 +96,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - name: The simulator finds all injected bugs
+      - name: The simulator finds the injected bugs, except those marked as missed
         run: cargo xtask bugs --seeds 20000 --time-per-bug 1200
 
   explore:

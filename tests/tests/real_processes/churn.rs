@@ -122,7 +122,8 @@ async fn churn(load: Load) {
 /// Waits until all VMs run or are stopped as wanted, and compares that with their journals.
 async fn settle(cluster: &Cluster) {
     let settled = |vm: &VmView| match vm.wanted {
-        Wanted::Running => vm.phase == Phase::Running,
+        // A process that has started needs a moment until it writes its journal.
+        Wanted::Running => vm.phase == Phase::Running && cluster.journals.alive(vm.name.as_str()).is_some(),
         Wanted::Stopped => vm.phase == Phase::Stopped && !vm.deleting,
     };
     let vms = cluster.until_vms("all VMs are as wanted", |vms| vms.iter().all(settled)).await;

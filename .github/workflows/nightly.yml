@@ -84,6 +84,11 @@ jobs:
             BLIXARD_TURMOIL_SEED=$seed cargo test --quiet --workspace --test turmoil random_faults || exit 1
           done
 
+      - name: Determinism with more seeds, and shrinking with proptest
+        run: >-
+          cargo test --release --locked -p blixard-tests --features simulation --test simulation
+          -- determinism:: failure_is_shrunk
+
       - name: The daemon under madsim
         run: cargo madsim --locked
 

@@ -249,3 +249,23 @@ fn same_seed_gives_the_same_disk() {
         assert_eq!(survivor(seed), survivor(seed));
     }
 }
+
+#[test]
+fn store_whose_creator_failed_survives_a_power_loss() {
+    use blixard_sim::backends::disk::{Fault, FaultKind};
+    let hard_state = blixard_node::stored::HardState { term: 7, vote: 1, commit: 0 };
+    for (after_ops, seed) in (0..60).flat_map(|ops| (0..48).map(move |seed| (ops, seed))) {
+        let (mut disk, mut rng) = (SimDisk::new(Engine::Redb, "store"), Rng::new(seed, 0));
+        disk.arm(Fault { kind: FaultKind::Io, after_ops });
+        if disk.load().is_ok() {
+            return;
+        }
+        disk.crash(Loss::Process, &mut rng);
+        disk.load().unwrap();
+        disk.begin(WriteBatch { hard_state: Some(hard_state), ..WriteBatch::default() });
+        disk.complete();
+        disk.crash(Loss::Power, &mut rng);
+        assert_eq!(disk.load().unwrap().hard_state, hard_state, "after {after_ops} operations, seed {seed}");
+    }
+    panic!("the creation has more operations than this test tries");
+}

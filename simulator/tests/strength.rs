@@ -82,7 +82,8 @@ fn every_trigger_causes_a_fault() {
         let aimed = Fault { lasts: Spread::millis(50, 200), within: Spread::millis(0, 20), ..aimed };
         let mut faults = if *aim == Trigger::HostLost { lost_host.to_vec() } else { causes.to_vec() };
         faults.push(aimed);
-        let scenario = scenario(faults);
+        let mut scenario = scenario(faults);
+        scenario.workload.moves = 2;
         let affected = (0..8).any(|seed| held(&scenario, seed).counts.triggered.contains_key(aim.word()));
         assert!(affected, "no fault was aimed at {aim}");
     }
@@ -200,6 +201,7 @@ fn every_rare_event_occurs_and_the_node_survives() {
         every(FaultKind::Crash, 2_000, 5_000),
         every(FaultKind::HostReboot, 5_000, 9_000),
         every(FaultKind::DiskLost, 9_000, 15_000),
+        Fault { lasts: Spread::millis(20_000, 20_000), ..every(FaultKind::GreedyGuests, 5_000, 10_000) },
         Fault { lasts: Spread::millis(12_000, 12_000), ..every(FaultKind::Isolate, 5_000, 10_000) },
     ]);
     scenario.cluster.storage = Storage::Redb;
@@ -207,7 +209,7 @@ fn every_rare_event_occurs_and_the_node_survives() {
     scenario.hypervisor.guest_crashes = Chance::one_in(2);
     scenario.hypervisor.lifetime = Spread::millis(100, 5_000);
     for event in RareEvent::ALL {
-        let rarely_passed = event.name().starts_with("hypervisor");
+        let rarely_passed = event.name().starts_with("hypervisor") || *event == RareEvent::DiskPartlyFreed;
         *scenario.buggify.chance_mut(*event) = Chance::one_in(if rarely_passed { 2 } else { 40 });
     }
     let mut fired = std::collections::BTreeMap::new();

@@ -88,6 +88,10 @@ impl Home for MemoryHome {
         Ok(lock(&self.files).temporary.insert(MemoryFile::default()).clone())
     }
 
+    fn sync_folder(&mut self) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     fn publish(&mut self) -> Result<(), DiskError> {
         let files = &mut *lock(&self.files);
         files.store = files.temporary.take();

@@ -3,6 +3,7 @@
 pub mod disk;
 pub mod hypervisor;
 pub mod network;
+pub(crate) mod raft_types;
 
 use blixard_node::time::Now;
 

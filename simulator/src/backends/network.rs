@@ -59,7 +59,7 @@ impl SimNetwork {
         std::mem::take(&mut self.outbox)
     }
 
-    /// Returns the emptied vector of [`Self::take`], to reuse its memory.
+    /// Returns the vector of [`Self::take`], with the messages that have not left.
     pub fn give_back(&mut self, outbox: Vec<Sent>) {
         if self.outbox.is_empty() {
             self.outbox = outbox;

@@ -21,6 +21,7 @@ pub(super) fn check(
     answer: &Answer,
 ) -> Result<(), String> {
     match (answer, expected) {
+        (Ok(_), _) if writes::level(write) > state.level => return Err("needs a higher feature level".into()),
         (Err(error), _) if !writes::decides(error) => {}
         (Err(RequestError::InvalidSpec { .. }), Err(RequestError::InvalidSpec { .. })) => {}
         (Err(error), Err(expected)) if error == expected => {}

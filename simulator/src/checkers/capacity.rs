@@ -1,19 +1,27 @@
 //! Capacity: the VMs that run on a host never take more than the host offers.
+//!
+//! The exception is a run that does not end although its agent has tried for long. Other VMs do not wait for it.
 
 use std::collections::BTreeMap;
 
 use blixard_node::hypervisor::Run;
 use blixard_node::ids::NodeId;
 use blixard_node::spec::Resources;
+use blixard_node::time::{Duration, Time};
 
 use super::Finding;
-use crate::backends::hypervisor::{Fact, Truth};
+use crate::backends::hypervisor::{Fact, Order, Truth};
+
+/// The shortest time for which starts wait for such a run: 15 seconds on the fastest clock.
+const STUCK_AFTER: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
     offers: BTreeMap<NodeId, Resources>,
     running: BTreeMap<(NodeId, Run), Resources>,
     taken: BTreeMap<NodeId, Resources>,
+    /// The time of the first order to end each run.
+    ending: BTreeMap<(NodeId, Run), Time>,
 }
 
 impl Capacity {
@@ -31,8 +39,11 @@ impl Capacity {
                 self.running.insert((host, run), resources);
                 let taken = self.taken.entry(host).or_default();
                 *taken = taken.plus(resources);
+                let is_stuck = |((at, _), since): (&(NodeId, Run), &Time)| {
+                    *at == host && truth.at.since(*since) >= STUCK_AFTER
+                };
                 match self.offers.get(&host) {
-                    Some(offers) if exceeds(*taken, *offers) => {
+                    Some(offers) if exceeds(*taken, *offers) && !self.ending.iter().any(is_stuck) => {
                         let (taken, offers) = (words(*taken), words(*offers));
                         let message = format!("VMs on host {} use {taken}, but it has {offers}", host.0);
                         Err(Finding::new("capacity", message).nodes([host]))
@@ -40,7 +51,14 @@ impl Capacity {
                     _ => Ok(()),
                 }
             }
+            Fact::Ordered { order: Order::Stop | Order::Kill, run: Some(run), .. }
+                if self.running.contains_key(&(host, run)) =>
+            {
+                self.ending.entry((host, run)).or_insert(truth.at);
+                Ok(())
+            }
             Fact::RunEnded { run, .. } => {
+                self.ending.remove(&(host, run));
                 if let Some(resources) = self.running.remove(&(host, run)) {
                     let taken = self.taken.entry(host).or_default();
                     *taken = taken.minus(resources);

@@ -16,7 +16,7 @@ use super::model::{is_lost, needs_host, should_run};
 use super::replay::Replay;
 use super::single_run::{Alive, SingleRun};
 use super::view::NodeView;
-use super::{duties, membership};
+use super::{duties, membership, reads, secrets};
 
 /// A host whose daemon runs and reaches the others.
 #[derive(Clone, Debug)]
@@ -64,6 +64,7 @@ pub(super) fn missing<N: NodeView>(
     missing.extend(membership::missing(leader.id(), state, leader.membership()));
     missing.extend(state.vms.values().filter_map(|vm| healed.vm(vm)));
     missing.extend(healed.room());
+    missing.extend(secrets::missing(leader.id(), state, leader.membership()));
     missing.extend(healed.unassigned_run(replay));
     missing
 }
@@ -118,6 +119,16 @@ impl Healed<'_> {
                 let step =
                     format!("send the assignments of entry {} to host {id}", host.assignments_revision.0);
                 ("has old assignments", step)
+            }
+            Some(_)
+                if !self
+                    .state
+                    .hosts
+                    .iter()
+                    .all(|(other, host)| host.incarnation.0 == 0 || up.knows.contains(other))
+                    || !up.knows.iter().all(|other| self.state.hosts.contains_key(other)) =>
+            {
+                ("has an old member directory", format!("send the directory to host {id}"))
             }
             Some(_) => return None,
         };
@@ -216,7 +227,7 @@ impl Healed<'_> {
 
 /// Whether the state has what a host offers. It ignores a capacity that was too small for the host's VMs.
 fn is_recorded(offers: &HostSpec, recorded: &HostSpec) -> bool {
-    let labels = recorded.labels.iter().filter(|(key, _)| !key.starts_with("blixard."));
+    let labels = reads::own_labels(&recorded.labels);
     let (new, old) = (offers.capacity, recorded.capacity);
     let is_smaller = new.vcpus < old.vcpus || new.memory_mib < old.memory_mib;
     offers.address == recorded.address && labels.eq(&offers.labels) && (new == old || is_smaller)
@@ -249,7 +260,8 @@ mod tests {
 
     fn converged(core: &[&Cluster], up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
         let offers = Cluster::new().state.hosts[&NODE].spec.clone();
-        let host = Up { level: Level::NEWEST, offers, assignments: Revision(u64::MAX), knows: Vec::new() };
+        let knows = core.iter().flat_map(|node| node.state.hosts.keys().copied()).collect();
+        let host = Up { level: Level::NEWEST, offers, assignments: Revision(u64::MAX), knows };
         let up = up.iter().map(|node| (*node, host.clone())).collect();
         let first = super::missing(core, &up, runs, &Replay::default()).into_iter().next();
         first.map_or(Ok(()), |missing| Err(missing.problem))
@@ -302,7 +314,7 @@ mod tests {
             Err("VM a is listed as running on host 1, but is not".into())
         );
         let gone = converged(&[&cluster], &BTreeSet::new(), &running(run));
-        assert_eq!(gone, Err("host 1 is silent".into()));
+        assert_eq!(gone, Err("host 1 does not answer".into()));
     }
 
     #[test]

@@ -3,18 +3,52 @@
 
 use std::cmp::Reverse;
 
+use blixard_node::codec::decode_command;
 use blixard_node::command::{Action, Placement, VmPlacement};
 use blixard_node::ids::NodeId;
 use blixard_node::request::Write;
 use blixard_node::spec::VmName;
 use blixard_node::state::{State, Vm};
 
-use super::Finding;
 use super::model::room::Room;
 use super::model::{host_of, needs_host, should_run};
+use super::{Finding, LogView, NodeView};
+
+/// The proposals of a leader's turn. Each must be right for one of the states that the leader had in that turn.
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    /// Those that were right for no state so far.
+    open: Vec<Action>,
+    /// The revision of the next state to compare them with.
+    next: u64,
+}
+
+impl Proposals {
+    pub(super) fn of(node: &impl NodeView, before: Option<LogView>) -> Self {
+        let Some(before) = before.filter(|before| before.is_leader) else { return Self::default() };
+        let last =
+            node.log().filter(|log| log.is_leader && log.term == before.term).map_or(0, |log| log.last_index);
+        let commands =
+            (before.last_index + 1..=last).filter_map(|index| decode_command(node.log_data(index)?).ok());
+        Self { open: commands.map(|command| command.action).collect(), next: before.applied }
+    }
+
+    pub(super) fn compare(&mut self, state: Option<&State>) {
+        if let Some(state) = state.filter(|state| state.revision.0 == self.next) {
+            self.open.retain(|action| check(state, action).is_err());
+            self.next += 1;
+        }
+    }
+
+    /// There is no verdict if a state of the turn was not seen.
+    pub(super) fn finish(self, node: &impl NodeView) -> Result<(), Finding> {
+        let Some(state) = node.state().filter(|state| state.revision.0 <= self.next) else { return Ok(()) };
+        self.open.iter().try_for_each(|action| check(state, action)).map_err(|found| found.nodes([node.id()]))
+    }
+}
 
 /// Checks a proposal against the state that the leader had when it decided.
-pub(super) fn check(state: &State, action: &Action) -> Result<(), Finding> {
+fn check(state: &State, action: &Action) -> Result<(), Finding> {
     match action {
         Action::Client { write, placement, .. } => for_client(state, write, placement),
         Action::Assign { placements } => assignments(state, placements),

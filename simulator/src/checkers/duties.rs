@@ -4,9 +4,10 @@
 //! Only time in which the leader has committed all its entries counts. A leader without a majority can do no more
 //! than propose.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::ids::NodeId;
+use blixard_node::message::Heartbeat;
 use blixard_node::state::State;
 use blixard_node::stored::Membership;
 use blixard_node::time::{Duration, Time};
@@ -29,6 +30,11 @@ pub(super) struct Duties {
     losses: Overdue,
     /// The hosts whose heartbeats have arrived since the last look.
     reachable: BTreeSet<NodeId>,
+    one_way_losses: Overdue,
+    /// The process and the acknowledged answer in the last heartbeat of each host.
+    acknowledged: BTreeMap<NodeId, (u64, u64)>,
+    /// The hosts for which that has changed since the last look: they get the leader's answers.
+    answered: BTreeSet<NodeId>,
 }
 
 impl Duties {
@@ -37,7 +43,11 @@ impl Duties {
         Self { skipped_looks: takes.0.div_ceil(LOOK_EVERY.0), ..Self::default() }
     }
 
-    pub(super) fn heartbeat(&mut self, from: NodeId) {
+    pub(super) fn heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat) {
+        let newest = (heartbeat.nonce.process, heartbeat.acknowledged);
+        if self.acknowledged.insert(from, newest) != Some(newest) {
+            self.answered.insert(from);
+        }
         self.reachable.insert(from);
     }
 
@@ -64,7 +74,14 @@ impl Duties {
         let wait = wait + wait / 1_000_000 * 3 * u64::from(settings.clock_drift_ppm);
         self.reachable.insert(leader);
         let silent = losses(leader, state, &std::mem::take(&mut self.reachable));
-        let all = [(&mut self.steps, steps(leader, state, members), 0), (&mut self.losses, silent, wait)];
+        // The leader goes on granting leases for the length of one, and the first may be late.
+        self.answered.insert(leader);
+        let one_way = losses(leader, state, &std::mem::take(&mut self.answered));
+        let all = [
+            (&mut self.steps, steps(leader, state, members), 0),
+            (&mut self.losses, silent, wait),
+            (&mut self.one_way_losses, one_way, 3 * wait),
+        ];
         for (overdue, missing, wait) in all {
             overdue.look(now, &missing);
             let is_late = |missing: &&Missing| overdue.of(missing).1 * LOOK_EVERY.0 > wait + STEP_MAX.0;
@@ -81,7 +98,7 @@ pub(super) fn losses(leader: NodeId, state: &State, reachable: &BTreeSet<NodeId>
     let silent = state.hosts.iter().filter(|(node, host)| !host.lost && !reachable.contains(node));
     silent
         .map(|(NodeId(id), _)| {
-            Missing::new(format!("host {id} is silent"), leader, format!("mark host {id} lost"))
+            Missing::new(format!("host {id} does not answer"), leader, format!("mark host {id} lost"))
         })
         .collect()
 }

@@ -33,6 +33,20 @@ impl Leases {
         *end = (*end).max(sent + ttl);
     }
 
+    /// Checks a host that is marked lost when its own clock shows `local`.
+    pub(super) fn has_ended(&self, host: NodeId, local: Time) -> Result<(), Finding> {
+        let Some(end) = self.granted.get(&host).map(|end| *end + self.kill_grace).filter(|end| local < *end)
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "host {} was marked lost {} before its VMs had to be frozen",
+            host.0,
+            span(end.0 - local.0)
+        );
+        Err(Finding::new("leases", message).nodes([host]))
+    }
+
     pub(super) fn take(&mut self, host: NodeId, fact: &Fact) -> Result<(), Finding> {
         match *fact {
             Fact::DeadlineRaised { deadline } => {

@@ -10,12 +10,14 @@ mod artifacts;
 mod capacity;
 mod convergence;
 mod decisions;
+pub(crate) mod downtime;
 mod durability;
 mod duties;
 mod election;
 mod ends;
 mod feature_level;
 mod fences;
+mod history;
 mod leases;
 pub mod linearizability;
 mod log_matching;
@@ -32,18 +34,20 @@ mod revisions;
 mod secrets;
 mod single_run;
 mod transitions;
+pub(crate) mod turns;
 mod view;
 mod volumes;
+pub(crate) mod warnings;
 
 use std::collections::BTreeMap;
 
 use blixard_node::access::Caller;
-use blixard_node::codec::decode_command;
 use blixard_node::effects::Event;
 use blixard_node::ids::{NodeId, RequestId, Revision, Ticket, VmId};
 use blixard_node::input::Input;
 use blixard_node::key::Key;
 use blixard_node::level::Level;
+use blixard_node::message::Heartbeat;
 use blixard_node::request::{Reply, Request, Response, Write};
 use blixard_node::spec::{Phase, Resources, VmName};
 use blixard_node::state::State;
@@ -57,8 +61,9 @@ use crate::backends::hypervisor::Truth;
 use crate::trace::violation::{Finding, Violation};
 use crate::workload::TwoAnswers;
 use crate::workload::history::Operation;
-use linearizability::vm::{VmModel, VmOp, from_operation};
-use linearizability::{Illegal, Limits, Timed, Verdict};
+use history::History;
+use linearizability::vm::{VmModel, from_operation};
+use linearizability::{Limits, Verdict};
 
 /// The most configurations that the search for one VM name remembers.
 const CONFIGURATIONS_MAX: usize = 1_000_000;
@@ -211,6 +216,8 @@ impl Checkers {
     pub fn on_turn(&mut self, at: Time, node: &impl NodeView, events: &[Event]) {
         let before = self.logs.get(&node.id()).copied();
         self.look_at_log(at, node);
+        let mut proposals = decisions::Proposals::of(node, before);
+        proposals.compare(self.replay.state());
         for event in events {
             let result = match event {
                 Event::BecameLeader { term } => self.became_leader(node, *term),
@@ -233,8 +240,9 @@ impl Checkers {
                 _ => Ok(()),
             };
             self.note(at, result);
+            proposals.compare(self.replay.state());
         }
-        let result = self.look_at_leader(at, node, before);
+        let result = proposals.finish(node).and_then(|()| self.look_at_duties(at, node));
         self.note(at, result);
         let moved =
             events.iter().any(|event| matches!(event, Event::Applied { .. } | Event::Restored { .. }));
@@ -246,36 +254,19 @@ impl Checkers {
         self.note(at, result);
     }
 
-    /// Checks what a leader has proposed in its turn, and what it has not.
-    fn look_at_leader(
-        &mut self,
-        at: Time,
-        node: &impl NodeView,
-        before: Option<LogView>,
-    ) -> Result<(), Finding> {
-        let Some(before) = before.filter(|before| before.is_leader) else { return Ok(()) };
-        let (Some(log), Some(state)) =
-            (node.log().filter(|log| log.is_leader && log.term == before.term), node.state())
-        else {
-            return Ok(());
-        };
-        // In other turns, the state has changed since the leader decided.
-        if log.applied == before.applied {
-            for index in before.last_index + 1..=log.last_index {
-                let Some(Ok(command)) = node.log_data(index).map(decode_command) else { continue };
-                decisions::check(state, &command.action).map_err(|found| found.nodes([node.id()]))?;
-            }
-        }
-        match self.duties.get_mut(&node.id()).filter(|_| log.applied == log.last_index) {
-            Some(duties) => duties.idle(at, node.id(), state, node.membership()),
+    /// Checks what a leader has left undone in its turn.
+    fn look_at_duties(&mut self, at: Time, node: &impl NodeView) -> Result<(), Finding> {
+        let is_idle = node.log().is_some_and(|log| log.is_leader && log.applied == log.last_index);
+        match self.duties.get_mut(&node.id()).zip(node.state()).filter(|_| is_idle) {
+            Some((duties, state)) => duties.idle(at, node.id(), state, node.membership()),
             None => Ok(()),
         }
     }
 
     /// A heartbeat of `from` has reached the process of `node`.
-    pub(crate) fn on_heartbeat(&mut self, node: NodeId, from: NodeId) {
+    pub(crate) fn on_heartbeat(&mut self, node: NodeId, from: NodeId, heartbeat: &Heartbeat) {
         if let Some(duties) = self.duties.get_mut(&node) {
-            duties.heartbeat(from);
+            duties.heartbeat(from, heartbeat);
         }
     }
 
@@ -347,6 +338,7 @@ impl Checkers {
         let Some(state) = self.replay.state() else { return Ok(()) };
         if effect.has_gap {
             self.policies.resync(state);
+            self.ends.forget();
         }
         effect.gone.iter().for_each(|vm| self.policies.removed(*vm));
         for vm in &effect.seen {
@@ -355,6 +347,9 @@ impl Checkers {
             self.policies.changed(state, vm)?;
         }
         if let Some((id, write, answer)) = effect.write {
+            if let (Write::ChooseVolumes { generation: None, .. }, Ok(_)) = (&write, &answer) {
+                effect.seen.iter().for_each(|vm| self.volumes.chosen(vm.id));
+            }
             self.requests.applied(id, &write, answer).map_err(|found| found.index(revision.0))?;
         }
         if let Some(host) = effect.lost {
@@ -376,6 +371,11 @@ impl Checkers {
         self.leases.granted(node, sent, ttl);
     }
 
+    /// Checks that the lease of `node` and its grace are over when its own clock shows `local`.
+    pub(crate) fn lease_has_ended(&self, node: NodeId, local: Time) -> Result<(), Finding> {
+        self.leases.has_ended(node, local)
+    }
+
     /// Events on the hosts, in the order of true time.
     pub fn on_truth(&mut self, truths: &[Truth]) {
         for truth in truths {
@@ -388,7 +388,7 @@ impl Checkers {
                     self.replay.has_gaps() || self.is_restored,
                     self.replay.has_volumes(),
                 ),
-                self.artifacts.take(truth, self.replay.unseen() > 0),
+                self.artifacts.take(truth, self.replay.unseen() > 0 || self.is_restored),
                 self.ends.take(truth),
                 self.fences.take(truth),
                 self.capacity.take(truth),
@@ -517,7 +517,8 @@ impl Checkers {
         }
     }
 
-    fn note(&mut self, at: Time, result: Result<(), Finding>) {
+    /// Keeps a finding, if it is the first one.
+    pub(crate) fn note(&mut self, at: Time, result: Result<(), Finding>) {
         if let Err(finding) = result
             && self.violation.is_none()
         {
@@ -527,56 +528,6 @@ impl Checkers {
                 message.insert_str(0, &format!("{vm} "));
             }
             self.violation = Some(Violation { property, message, at, subjects: *subjects });
-        }
-    }
-}
-
-/// The operations on a VM name.
-#[derive(Debug, Default)]
-struct History {
-    ops: Vec<Timed<VmOp>>,
-    /// By operation: its client, and the times of the request and the answer.
-    asked: Vec<(usize, Time, Time)>,
-}
-
-impl History {
-    /// The most open operations that a message names.
-    const OPEN_SHOWN: usize = 8;
-
-    fn push(&mut self, operation: &Operation, timed: Timed<VmOp>) {
-        self.ops.push(timed);
-        self.asked.push((operation.client, operation.invoked.at, operation.ended.at));
-    }
-
-    /// Describes the answer that does not fit.
-    fn explain(&self, illegal: &Illegal) -> String {
-        let mut message = format!(
-            "{}, which is impossible after its {} earlier operations: the VM could only be [{}]",
-            self.show(illegal.operation),
-            illegal.passed,
-            illegal.states.join("] or ["),
-        );
-        if !illegal.open.is_empty() {
-            let shown = illegal.open.iter().take(Self::OPEN_SHOWN).map(|number| self.show(*number));
-            message.push_str(&format!("; at the same time, it {}", shown.collect::<Vec<_>>().join("; it ")));
-        }
-        if let Some(more @ 1..) = illegal.open.len().checked_sub(Self::OPEN_SHOWN) {
-            message.push_str(&format!("; and {more} more"));
-        }
-        message
-    }
-
-    /// An operation, as the rest of a sentence that begins with the VM.
-    fn show(&self, number: usize) -> String {
-        let op = self.ops[number].op;
-        let (client, asked, answered) = self.asked[number];
-        match op.seen {
-            Some(seen) => {
-                format!(
-                    "got the request \"{op}\" of client {client} at {asked:?}, answered \"{seen}\" at {answered:?}"
-                )
-            }
-            None => format!("got the request \"{op}\" of client {client} at {asked:?}, without an answer"),
         }
     }
 }

@@ -143,7 +143,10 @@ fn too_near(state: &State, vm: &Vm, node: NodeId, seats: &[Seat]) -> Option<Stri
     let is_near = |other: &&Arc<Vm>| {
         other.id != vm.id
             && other.spec.scheduling.labels == vm.spec.scheduling.labels
-            && other.assigned.is_some_and(|(there, _)| is_same(there))
+            && [other.assigned, other.receiver.filter(|_| state.level >= Level::MOVING_NEIGHBOURS)]
+                .into_iter()
+                .flatten()
+                .any(|(there, _)| is_same(there))
             && !came_later(other)
     };
     let other = state.vms.values().find(is_near)?;

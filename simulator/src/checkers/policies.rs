@@ -61,6 +61,15 @@ enum Life {
 }
 
 impl Policies {
+    pub(super) fn vm(&self, vm: VmId) -> Option<&Vm> {
+        Some(&self.assigned.get(&vm)?.vm)
+    }
+
+    /// Whether no client has changed the VM since it was assigned.
+    pub(super) fn is_unchanged(&self, vm: VmId) -> bool {
+        self.assigned.get(&vm).is_some_and(|known| known.is_unchanged)
+    }
+
     /// Forgets the VMs that an entry has removed.
     pub(super) fn removed(&mut self, vm: VmId) {
         self.assigned.remove(&vm);

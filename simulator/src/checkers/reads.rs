@@ -6,7 +6,7 @@ use blixard_node::request::{
     ClusterView, MemberView, Read, Response, VmPage, VmView, VolumeUsage, VolumeView,
 };
 use blixard_node::secrets::Secrets;
-use blixard_node::spec::{VmName, VmSpec};
+use blixard_node::spec::{Labels, VmName, VmSpec};
 use blixard_node::state::{Host, State, Vm};
 
 use super::model::room::Room;
@@ -104,16 +104,23 @@ fn shows_volumes(state: &State, of: Option<&VmName>, views: &[VolumeView]) -> bo
         && views.iter().all(has_usage)
 }
 
-fn shows_cluster(state: &State, view: &ClusterView) -> bool {
+pub(super) fn shows_cluster(state: &State, view: &ClusterView) -> bool {
     let room = Room::of(state);
     let shows_host = |((node, host), view): ((&NodeId, &Host), &MemberView)| {
         (view.node, &view.address, view.capacity) == (*node, &host.spec.address, host.spec.capacity)
             && [!view.healthy, view.awaited, view.cordoned, view.leaving]
                 == [host.lost, host.awaited, host.cordoned, host.leaving]
+            && view.incarnation == host.incarnation
+            && own_labels(&view.labels).eq(own_labels(&host.spec.labels))
             && view.cordon_reason == host.cordon_reason
             && (view.used, view.vms) == (room.used(*node), room.on(*node).len() as u64)
     };
     (view.cluster, view.level, view.members.len()) == (state.cluster, state.level, state.hosts.len())
         && view.next_id.is_none_or(|next| state.hosts.keys().chain(&state.removed).all(|used| *used < next))
         && state.hosts.iter().zip(&view.members).all(shows_host)
+}
+
+/// The labels that an operator has given to a host.
+pub(super) fn own_labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)> {
+    labels.iter().filter(|(key, _)| !key.starts_with("blixard."))
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use blixard_node::access::Caller;
-use blixard_node::codec::decode_state;
 use blixard_node::error::RequestError;
 use blixard_node::ids::{NodeId, RequestId, Revision, Ticket};
+use blixard_node::recovery::{backup_head, read_backup};
 use blixard_node::request::{Consistency, Reply, Request, Response, Write};
+use blixard_node::state::hash::hash_of;
 use blixard_node::state::sessions::Answer;
+use blixard_node::stored::Snapshot;
 
 use super::applied::StateHashes;
 use super::missing::Missing;
@@ -110,14 +112,7 @@ impl Requests {
                 let is_old = revision < open.since && *consistency == Consistency::Linearizable;
                 (is_old && !is_checked).then_some("it lacks changes from before the request")
             }),
-            (Request::Backup { from }, Ok(Response::Backup(backup))) => {
-                let hash = decode_state(&backup.data).ok().map(|state| state.hash());
-                let differs = hashes
-                    .record(Revision(backup.index))
-                    .is_some_and(|record| Some(record.state_hash) != hash);
-                (differs || backup.index < from.0)
-                    .then_some("it is too old, or not the state of its revision")
-            }
+            (Request::Backup { from }, Ok(Response::Backup(backup))) => wrong_backup(backup, *from, hashes),
             _ => None,
         };
         let Some(problem) = problem else { return Ok(()) };
@@ -156,6 +151,20 @@ impl Requests {
             None => (answer.is_err() && replay.is_complete()).then_some("no entry has refused it"),
         }
     }
+}
+
+/// Writes a backup as a file and reads it, then once more with a flipped bit.
+fn wrong_backup(backup: &Snapshot, from: Revision, hashes: &StateHashes) -> Option<&'static str> {
+    let mut file = [backup_head(backup), backup.data.clone()].concat();
+    let hash_in = |file: &[u8]| read_backup(&file.to_vec().into()).ok().map(|saved| saved.state.hash());
+    let hash = hash_in(&file);
+    let differs = hashes.record(Revision(backup.index)).is_some_and(|record| Some(record.state_hash) != hash);
+    if differs || backup.index < from.0 {
+        return Some("it is too old, or not the state of its revision");
+    }
+    let place = hash_of(&hash) % file.len() as u64;
+    file[place as usize] ^= 1;
+    hash_in(&file).is_some().then_some("its file is accepted with a flipped bit")
 }
 
 /// A write with only the names of its secrets. The leader seals their values.

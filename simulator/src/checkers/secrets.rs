@@ -1,12 +1,35 @@
 //! Secrets: a VM gets its own ones, and the log contains none that everybody can read.
 
 use blixard_node::command::{Action, Command};
-use blixard_node::ids::Revision;
+use blixard_node::ids::{NodeId, Revision};
 use blixard_node::request::Write;
 use blixard_node::secrets::Secrets;
+use blixard_node::state::State;
+use blixard_node::stored::Membership;
 
-use super::Finding;
+use super::{Finding, Missing};
 use crate::backends::hypervisor::{Fact, Truth};
+
+/// The change of the keyring after which all voters and the operator can open it, and no former member can.
+pub(super) fn missing(leader: NodeId, state: &State, members: &Membership) -> Option<Missing> {
+    const OPERATOR: NodeId = NodeId(0);
+    let keyring = &state.keyring;
+    let key_of =
+        |node| keyring.copies.iter().find(|copy| copy.reader.node == node).map(|copy| copy.reader.key);
+    // Only a leader with a copy can make others.
+    key_of(leader)?;
+    let is_member = |node| node == OPERATOR || state.hosts.contains_key(&node);
+    let problem = if key_of(OPERATOR) != keyring.recovery {
+        "the recovery key cannot open the secrets"
+    } else if members.voters.iter().any(|voter| key_of(*voter).is_none()) {
+        "a voter cannot open the secrets"
+    } else if !keyring.copies.iter().all(|copy| is_member(copy.reader.node)) {
+        "a removed host can open new secrets"
+    } else {
+        return None;
+    };
+    Some(Missing::new(problem, leader, "change the keyring"))
+}
 
 pub(super) fn take(truth: &Truth) -> Result<(), Finding> {
     let Fact::WrongSecrets { run } = truth.fact else { return Ok(()) };

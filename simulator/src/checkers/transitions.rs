@@ -15,7 +15,7 @@ use blixard_node::state::sessions::Answer;
 use blixard_node::state::{Host, State, Vm};
 
 use super::Finding;
-use super::model::{hosts_of, should_run};
+use super::model::{home, hosts_of, should_run};
 use crate::workload::write_of;
 
 /// The part of a command that is about one VM.
@@ -84,8 +84,15 @@ pub(super) fn before(state: &State, names: &[VmName]) -> Before {
     Before {
         vms: state.vms.values().cloned().collect(),
         hosts: state.hosts.iter().map(|(node, host)| (*node, HostFacts::of(host))).collect(),
-        assignments: hosts.into_iter().map(|node| (node, state.assignments(node))).collect(),
+        assignments: hosts.into_iter().map(|node| (node, assignments(state, node))).collect(),
     }
+}
+
+/// A host that only removes the data of a VM has no use for its artifact.
+fn assignments(state: &State, node: NodeId) -> Vec<Assignment> {
+    let mut all = state.assignments(node);
+    all.iter_mut().filter(|assigned| assigned.has_left).for_each(|assigned| assigned.artifact = None);
+    all
 }
 
 /// Checks the step from `before` to `state`.
@@ -104,6 +111,9 @@ pub(super) fn check(
     let changed = changed_vms(&before.vms, state);
     for (old, new) in changed.iter().filter_map(|(old, new)| Some(((*old)?, *new))) {
         let name = &old.name;
+        if forgets_volumes(command, old, new) {
+            return Err(wrong(format!("no longer waits for the removal of the volumes of VM {name}")));
+        }
         let Some(new) = new else {
             let leaves = matches!(cause(command, old), Cause::Delete | Cause::Report | Cause::Host);
             if is_refused || !(leaves && (old.deleting || cause(command, old) == Cause::Delete)) {
@@ -191,6 +201,12 @@ fn is_current(report: &VmReport, node: NodeId, vm: &Vm) -> bool {
     report.run.vm == vm.id && report.run.epoch == seat.map_or(vm.epoch, |(_, epoch)| epoch)
 }
 
+/// Whether a deletion stops waiting for the host with the volumes, only because that is lost.
+fn forgets_volumes(command: &Command, old: &Vm, new: Option<&Vm>) -> bool {
+    matches!(&command.action, Action::MarkHostLost { node } if home(old) == Some(*node)
+        && old.purging.contains(node) && new.is_none_or(|new| !new.purging.contains(node)))
+}
+
 /// The first change of a VM that the command does not allow.
 fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     use Cause as C;
@@ -235,7 +251,18 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     ];
     let not_allowed = rules.iter().find(|(_, changed, by)| *changed && !by.contains(&cause));
     let is_next = |old: u64, new: u64| new == old || new == old + 1;
+    let lacks_report = |phase| match &command.action {
+        Action::Report { reports, .. } => !reports.iter().any(|report| {
+            (report.run.vm, report.generation, report.phase) == (old.id, old.generation, phase)
+        }),
+        _ => false,
+    };
     let wrong = [
+        (old.ended != new.ended && lacks_report(Phase::Exited), "its newest generation has not exited"),
+        (
+            is_on.is_none() && was_on.is_some() && lacks_report(Phase::Stopped),
+            "its newest generation has not stopped",
+        ),
         (
             old.artifact.is_some() && new.artifact.is_some() && old.artifact != new.artifact,
             "another artifact",
@@ -335,7 +362,7 @@ fn uninformed(before: &Before, state: &State, vms: &[ChangedVm<'_>]) -> Option<N
         |node: &NodeId| state.hosts.get(node).is_some_and(|host| host.assignments_revision != state.revision);
     let changed = before.assignments.iter().filter(|(node, _)| is_old(node));
     let mut changed =
-        changed.filter(|(node, old)| !state.hosts[node].lost && state.assignments(*node) != *old);
+        changed.filter(|(node, old)| !state.hosts[node].lost && assignments(state, *node) != *old);
     if let Some((node, _)) = changed.next() {
         return Some(*node);
     }

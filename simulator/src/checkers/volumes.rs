@@ -37,6 +37,11 @@ impl Volumes {
         self.deleted.insert(vm, deletion);
     }
 
+    /// An operator has chosen volumes, whatever was written to others.
+    pub(super) fn chosen(&mut self, vm: VmId) {
+        self.newest.remove(&vm);
+    }
+
     pub(super) fn lost(&mut self, host: NodeId) {
         self.lost.insert(host);
     }

@@ -2,12 +2,14 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use blixard_node::time::Duration;
 use blixard_sim::output::{self, exit};
 use blixard_sim::runner::Stopwatch;
 use blixard_sim::runner::explore::{Found, Search};
 use blixard_sim::runner::sweep::Sweep;
+use blixard_sim::runner::sweep_history::Build;
 use blixard_sim::scenario;
 use clap::{ArgGroup, Args};
 use serde_json::json;
@@ -18,6 +20,9 @@ use super::{files, print};
 
 /// The interval at which the search reports its progress and saves its state, in milliseconds.
 const SAVE_EVERY_MS: u64 = 10_000;
+
+/// The first line of a state file. Runs of different builds must not add up.
+static PROGRAM: LazyLock<String> = LazyLock::new(|| format!("{}\n", json!(Build::of_this_process().binary)));
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("limit").required(true).multiple(true).args(["time", "runs"])))]
@@ -90,7 +95,7 @@ pub(crate) fn explore(args: &ExploreArgs) -> Result<u8, String> {
         args.report(&found)?;
         codes.push(output::exit_code(found.report.outcome));
     }
-    args.finish(&search, codes.len())?;
+    args.finish(&search)?;
     Ok(codes.first().copied().or(stop.exit_code()).unwrap_or(exit::HELD))
 }
 
@@ -100,7 +105,12 @@ impl ExploreArgs {
             let damaged =
                 |why| format!("cannot continue from {}: {why}. Remove it to begin anew.", file.display());
             match std::fs::read_to_string(file) {
-                Ok(text) => return Search::from_json(&text).map_err(damaged),
+                Ok(text) => {
+                    let state = text
+                        .strip_prefix(&*PROGRAM)
+                        .ok_or("it is not from this build of the simulator".to_owned());
+                    return state.and_then(Search::from_json).map_err(damaged);
+                }
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(damaged(error.to_string())),
                 Err(_) => {}
             }
@@ -113,7 +123,7 @@ impl ExploreArgs {
     }
 
     fn save_state(&self, search: &Search) -> Result<(), String> {
-        self.state.iter().try_for_each(|file| files::replace(file, &json!(search).to_string()))
+        self.state.iter().try_for_each(|file| files::replace(file, &format!("{}{}", *PROGRAM, json!(search))))
     }
 
     fn report(&self, Found { scenario, report }: &Found) -> Result<(), String> {
@@ -130,17 +140,17 @@ impl ExploreArgs {
         Ok(())
     }
 
-    fn finish(&self, search: &Search, failures: usize) -> Result<(), String> {
+    fn finish(&self, search: &Search) -> Result<(), String> {
         self.save_state(search)?;
         if let Some(folder) = &self.save_corpus {
             for (number, scenario) in search.corpus().enumerate() {
                 files::replace(&folder.join(format!("{number:02}.toml")), scenario)?;
             }
         }
-        let (runs, features) = (search.runs(), search.features());
+        let (runs, features, failures) = (search.runs(), search.features(), search.failures());
         if self.json {
             print::line(
-                json!({ "type": "summary", "runs": runs, "features": features, "failures": failures }),
+                json!({ "type": "summary", "runs": runs, "features": features, "failures": failures, "origins": search.origins() }),
             );
         } else {
             print::line(format_args!(

@@ -206,6 +206,7 @@ impl Simulation<'_, Cluster> {
         let host = &mut self.hosts[number];
         host.set_node(node);
         host.own.disk.lose();
+        host.own.persistence = Default::default();
         host.own.disk_fault_armed = false;
         host.own.suspect = false;
         host.own.hypervisor = hypervisor;

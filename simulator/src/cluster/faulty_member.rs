@@ -123,9 +123,18 @@ impl Simulation<'_, Cluster> {
                 self.takeover(sender, receiver)
             } else {
                 let message = faulty.messages.draw(sender, to);
-                // The only voter of two members decides alone whether the other one is a member.
-                let decides = receivers.len() == 1 && self.system.members.voters.contains(&own.node);
-                let is_lie = decides && matches!(message.body, Body::Refused { .. });
+                // A member that knows a single other one believes its refusal.
+                let knows_one = |host: usize| {
+                    self.hosts[host]
+                        .process
+                        .as_ref()
+                        .is_some_and(|process| process.node().members().len() <= 2)
+                };
+                let is_lie = match message.body {
+                    Body::Refused { .. } => receivers.len() == 1 || knows_one(receiver),
+                    Body::Join(_) => knows_one(faulty.host),
+                    _ => false,
+                };
                 if has_no_key {
                     Some(message)
                 } else {

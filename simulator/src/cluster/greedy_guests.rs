@@ -2,19 +2,18 @@
 //!
 //! Hosts measure their disks when their daemons start, and all the time from the first such fault on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use blixard_node::ids::VmId;
 use blixard_node::input::Input;
 use blixard_node::rng::Rng;
 use blixard_node::space::{Disks, Space};
 use blixard_node::spec::VmName;
-use blixard_node::time::Duration;
+use blixard_node::time::{Duration, WallMs};
 
 use super::{Cluster, ClusterEvent};
-use crate::backends::hypervisor::{Fact, Order, Truth};
 use crate::engine::{Event, Simulation};
-use crate::trace::violation::{Subjects, Violation};
+use crate::scenario::RareEvent;
 
 /// The daemon measures as often.
 const MEASURE_EVERY: Duration = Duration::from_secs(2);
@@ -26,16 +25,15 @@ const FREE: u64 = 6 << 30;
 const OLD_MAX: u64 = 64 << 30;
 /// The random stream of their sizes.
 const OLD_VOLUMES: u64 = 0x4f4c_4456;
-/// The slowest and the fastest greedy guest, in bytes per second.
-const RATES: (u64, u64) = (128 << 20, 4 << 30);
+/// The speeds of greedy guests, in bytes per second. Some have half or a quarter of that.
+const RATES: (u64, u64) = (256 << 20, 4 << 30);
 
 /// Guests that write all the time, and the bytes that they have written.
 #[derive(Debug, Default)]
 pub(super) struct GreedyGuests {
     /// The bytes per second of each greedy VM, wherever it runs.
     rates: BTreeMap<VmId, u64>,
-    /// All VMs that ever were greedy.
-    known: BTreeSet<VmId>,
+
     /// The volumes on each host since the first measurement.
     volumes: BTreeMap<(usize, VmId), Volume>,
     measuring: bool,
@@ -78,8 +76,8 @@ impl Simulation<'_, Cluster> {
         let mut greedy = Vec::new();
         while !alive.is_empty() && (greedy.len() as u64) < count {
             let vm = alive.swap_remove(rng.below(alive.len() as u64) as usize);
-            self.system.greedy_guests.rates.insert(vm, rng.between(RATES.0, RATES.1));
-            self.system.greedy_guests.known.insert(vm);
+            self.system.greedy_guests.rates.insert(vm, rng.between(RATES.0, RATES.1) >> rng.below(3));
+
             greedy.push(vm);
         }
         if !greedy.is_empty() && !std::mem::replace(&mut self.system.greedy_guests.measuring, true) {
@@ -110,6 +108,10 @@ impl Simulation<'_, Cluster> {
     pub(super) fn on_measure_disks(&mut self, number: usize) {
         self.measure_after(number);
         let guests = &mut self.system.greedy_guests;
+        if guests.free(number) == 0 && self.rare_events.fires(RareEvent::DiskPartlyFreed, number) {
+            let own = guests.volumes.iter_mut().filter(|((on, _), _)| *on == number);
+            own.for_each(|(_, volume)| volume.written -= volume.written / 4);
+        }
         for (vm, name, executes) in self.hosts[number].own.hypervisor.get().guests() {
             let rate = guests.rates.get(&vm).copied().filter(|_| executes).unwrap_or(0);
             let bytes = (rate * MEASURE_EVERY.as_millis() / 1_000).min(guests.free(number));
@@ -139,27 +141,17 @@ impl Simulation<'_, Cluster> {
         let used = guests.volumes_on(number).map(used).collect();
         let space = Space { free: guests.free(number), total: DISK };
         let host = &mut self.hosts[number];
-        let kept = host.own.hypervisor.get().kept_volumes();
-        if let Some(process) = &mut host.process {
-            process.push(Input::DisksMeasured(Disks { store: space, volumes: space, used, kept }));
+        let mut kept = host.own.hypervisor.get().kept_volumes();
+        // Guests write all the time.
+        for (_, name, _) in host.own.hypervisor.get().guests().filter(|(.., executes)| *executes) {
+            kept.iter_mut()
+                .filter(|kept| kept.vm == *name)
+                .for_each(|kept| kept.written = WallMs(self.now.get() / 1_000_000));
         }
-    }
-
-    /// Checks that agents pause no other VMs than those that fill disks.
-    pub(super) fn check_pauses(&mut self, truths: &[Truth]) {
-        for truth in truths {
-            match truth.fact {
-                Fact::Ordered { order: Order::Pause, run: Some(run), .. }
-                    if !self.system.greedy_guests.known.contains(&run.vm) =>
-                {
-                    let message =
-                        format!("host {} paused it, although it does not fill the disk", truth.host.0);
-                    let subjects =
-                        Subjects { nodes: vec![truth.host.0], vm: Some(run.vm.0), ..Subjects::default() };
-                    self.fail_with(Violation { property: "disk-space", message, at: truth.at, subjects });
-                }
-                _ => {}
-            }
+        let is_low = guests.measuring && self.rare_events.fires(RareEvent::DiskStoreLow, number);
+        let store = Space { free: if is_low { DISK / 16 } else { space.free }, ..space };
+        if let Some(process) = &mut host.process {
+            process.push(Input::DisksMeasured(Disks { store, volumes: space, used, kept }));
         }
     }
 }

@@ -12,6 +12,7 @@ use super::trace_events::Shown;
 use crate::backends::disk::SimDisk;
 use crate::backends::hypervisor::{HostHypervisor, HypervisorHandle};
 use crate::backends::network::{Place, SimNetwork};
+use crate::checkers::turns::{Persistence, TurnRules};
 use crate::engine::clock::SimClock;
 use crate::engine::{Host, NEVER};
 
@@ -25,7 +26,7 @@ pub(super) enum Presence {
     Spare,
     /// A member, or joining.
     Member,
-    /// A spare on which a node runs with a member's ID.
+    /// A spare on which a node runs with a member's ID, or without an invite.
     Impostor,
     /// Gone for good.
     Gone,
@@ -68,6 +69,9 @@ pub(super) struct ClusterHost {
     pub(super) shown: Shown,
     /// Turns of the process so far. Expensive checks run only every few turns.
     pub(super) turns: u64,
+    /// The rules for the turns of the newest process.
+    pub(super) rules: Option<TurnRules>,
+    pub(super) persistence: Persistence,
 }
 
 /// The private key of a node.
@@ -117,6 +121,8 @@ impl ClusterHost {
             leads: None,
             shown: Shown::default(),
             turns: 0,
+            rules: None,
+            persistence: Persistence::default(),
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Nodes started by mistake with a member's ID and an empty data directory. The cluster must refuse
-//! them, and the member must not notice.
+//! them, and the member must not notice. It must also refuse strangers: new nodes without an invite.
 
+use blixard_node::key::Key;
+use blixard_node::level::Level;
+use blixard_node::message::{Body, Message};
 use blixard_node::time::Duration;
 
 use super::Cluster;
@@ -21,10 +24,40 @@ impl Simulation<'_, Cluster> {
         };
         let member = self.target_that(has_joined, fault, &mut rng.target)?;
         let node = self.hosts[member].node;
-        self.hosts[host].set_node(node);
+        let asks_for_invites = self.system.checkers.state().is_some_and(|state| state.level >= Level::KEYS);
+        if !asks_for_invites || self.system.is_restored || rng.effect.ratio(1, 2) {
+            self.hosts[host].set_node(node);
+        }
         self.hosts[host].own.presence = Presence::Impostor;
         self.start_after(host, Duration::from_millis(1));
         Some((1 << host | 1 << member, Some(engine::Undo::System(Undo::EndImpostor(host)))))
+    }
+
+    pub(super) fn is_stranger(&self, host: usize) -> bool {
+        self.hosts[host].own.presence == Presence::Impostor
+            && self.home_of(self.hosts[host].node) == Some(host)
+    }
+
+    /// Half of the strangers have signed an invite themselves.
+    pub(super) fn own_invite(&self, host: usize) -> Option<Key> {
+        if self.is_stranger(host) && self.hosts[host].node.0.is_multiple_of(2) {
+            self.key(host)
+        } else {
+            None
+        }
+    }
+
+    /// A stranger is not welcomed, and gets no directory with keys.
+    pub(super) fn check_answer_to_stranger(&mut self, host: usize, message: &Message) {
+        if let Body::Joined { members } | Body::NotLeader { members, .. } = &message.body
+            && self.is_stranger(host)
+            && members.iter().any(|member| member.node == message.from && member.key.is_some())
+        {
+            self.fail(
+                "access",
+                format!("host {} named the members to a node without an invite", message.from.0),
+            );
+        }
     }
 
     /// The operator notices the mistake: the host is a spare again.

@@ -7,6 +7,7 @@ mod discovery;
 mod disk_corruption;
 mod faults;
 mod faulty_member;
+mod forgeries;
 mod greedy_guests;
 mod host;
 mod impostor;
@@ -24,6 +25,7 @@ mod trace_events;
 mod trace_values;
 mod traffic;
 mod triggers;
+mod turn_checks;
 mod upgrades;
 mod volume_moves;
 
@@ -40,6 +42,7 @@ use blixard_node::time::Duration;
 
 use crate::backends::hypervisor::Truth;
 use crate::checkers::Checkers;
+use crate::checkers::downtime::Downtime;
 use crate::engine::fault_schedule::FaultRng;
 use crate::engine::report::Report;
 use crate::engine::{self, Effect, Ending, Simulation, System, SystemUnderTest};
@@ -119,8 +122,11 @@ struct Cluster {
     /// The number of unusual requests so far.
     odd_requests: u64,
     coverage: coverage::Coverage,
-    /// The first report of a member about a message of a correct one.
-    wrong_report: Option<Violation>,
+    downtime: Downtime,
+    /// The number of messages and orders that a quiet cluster does not need.
+    chores: u64,
+    /// The first violation that counts only if the run has no other.
+    lesser_violation: Option<Violation>,
     /// The newest log entry whose content is in the trace.
     decided: u64,
     last_runs: probes::LastRuns,
@@ -155,6 +161,8 @@ enum ClusterEvent {
     Discover { host: u16, life: u32 },
     /// The host's hypervisor has work.
     Hypervisor { host: u16 },
+    /// The next look at the VMs that are down.
+    Downtime,
     /// The clients have work.
     Clients,
     /// The operator has work.
@@ -184,6 +192,7 @@ impl System for Cluster {
         sim.add_hosts();
         sim.start_cluster();
         sim.plan_people();
+        sim.check_downtime();
     }
 
     fn recover(sim: &mut Simulation<'_, Self>, end: u64) -> Ending {
@@ -209,6 +218,7 @@ impl System for Cluster {
             }
             ClusterEvent::Discover { host, life } => sim.on_discover(host as usize, life),
             ClusterEvent::Hypervisor { host } => sim.on_hypervisor(host as usize),
+            ClusterEvent::Downtime => sim.check_downtime(),
             ClusterEvent::Clients => sim.on_clients(),
             ClusterEvent::Operator => sim.on_operator(),
             ClusterEvent::People => sim.on_people(),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use blixard_node::ids::{ClusterId, Incarnation, NodeId};
 use blixard_node::recovery::{SavedState, without_cluster};
+use blixard_node::state::{State, Vm};
 use blixard_node::stored::{Identity, Stored};
 use blixard_node::time::Duration;
 use blixard_runtime::Disk as _;
@@ -47,8 +48,13 @@ impl Simulation<'_, Cluster> {
             return None;
         };
         let known: BTreeSet<NodeId> = saved.state.hosts.keys().copied().collect();
+        let old = saved.state.clone();
         let begun =
             saved.into_new_cluster(node, cluster, rng.effect.u64()).map_err(|error| error.to_string());
+        let begun = begun.and_then(|stored| match saved_state(&stored, true) {
+            Some(new) if continues(&old, &new.state) => Ok(stored),
+            _ => Err("the restored state has lost VMs, people, keys or the IDs of hosts".into()),
+        });
         if !self.replace_store(first, begun) {
             return None;
         }
@@ -133,7 +139,7 @@ impl Simulation<'_, Cluster> {
         });
         match disk {
             Ok(disk) => {
-                self.hosts[host].own.disk = disk;
+                (self.hosts[host].own.disk, self.hosts[host].own.persistence) = (disk, Default::default());
                 (self.hosts[host].own.disk_fault_armed, self.hosts[host].own.suspect) = (false, false);
                 true
             }
@@ -161,6 +167,21 @@ impl Simulation<'_, Cluster> {
             }
         }
     }
+}
+
+fn continues(old: &State, new: &State) -> bool {
+    let is_kept = |vm: &Vm| {
+        new.vms.get(&vm.name).is_some_and(|kept| {
+            (kept.id, &kept.spec, kept.wanted, kept.volumes_on) == (vm.id, &vm.spec, vm.wanted, vm.volumes_on)
+                && kept.epoch > vm.epoch
+        })
+    };
+    (&old.removed, &old.keyring) == (&new.removed, &new.keyring)
+        && old.people.iter().eq(new.people.iter())
+        && old.hosts.iter().all(|(node, host)| {
+            new.hosts.get(node).is_some_and(|kept| kept.awaited && kept.cordoned == host.cordoned)
+        })
+        && old.vms.values().all(|vm| vm.deleting || is_kept(vm))
 }
 
 /// The newest state, or an older one as from a backup.

@@ -1,12 +1,14 @@
 //! Requests that the usual clients never send: rare reads, values at their limits, mistakes of operators, and
 //! retries that come very late. Nobody waits for their answers, but the checkers see them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use blixard_node::ids::{ClientId, Generation, NodeId, RequestId, Revision, Ticket};
 use blixard_node::request::{Consistency, Read, Request, VmPage, Write};
 use blixard_node::rng::Rng;
-use blixard_node::spec::VmName;
+use blixard_node::spec::{Phase, VmName};
+use blixard_node::state::Vm;
 
 use super::Cluster;
 use super::host::private_key;
@@ -17,12 +19,22 @@ use crate::workload::{draw, limits};
 const TICKETS: u64 = 1 << 60;
 /// The number of requests of one fault.
 const REQUESTS: usize = 8;
+/// The number of requests in a burst. A turn takes fewer.
+const BURST: usize = 300;
+
+/// The most VMs of clients that one fault changes.
+const DISTURBED_MAX: usize = 3;
+
 /// The ID of no host.
 const NOBODY: NodeId = NodeId(999);
 
 impl Simulation<'_, Cluster> {
     /// Sends a few requests at once. The new writes among them share a session, and may overtake each other.
     pub(super) fn send_odd_requests(&mut self, rng: &mut Rng) {
+        if rng.ratio(1, 32) {
+            return self.send_burst(rng);
+        }
+        self.disturb_vms(rng);
         let (client, born) = (ClientId(rng.u64()), self.system.checkers.newest_revision());
         for sequence in 1..=REQUESTS as u64 {
             let id = RequestId { client, sequence, born };
@@ -32,6 +44,56 @@ impl Simulation<'_, Cluster> {
                 self.system.odd_requests += 1;
                 self.ask(to, Ticket(TICKETS + self.system.odd_requests), 0, request);
             }
+        }
+    }
+
+    /// Changes one VM in each situation that the cluster has now. Clients choose by name, and seldom meet a VM in a
+    /// situation that is short or rare.
+    fn disturb_vms(&mut self, rng: &mut Rng) {
+        let Some(state) = self.system.checkers.state() else { return };
+        let situation = |vm: &Vm| {
+            (vm.phase as u8, vm.deleting, vm.moves_to.is_some(), vm.receiver.is_some(), vm.artifact.is_some())
+        };
+        let mut names = self.vms_of_clients(|_| true);
+        rng.shuffle(&mut names);
+        let mut seen = BTreeSet::new();
+        names.retain(|name| seen.insert(situation(&state.vms[name])));
+        // The rarest situations come last. Requests do not pile up while the cluster does not answer.
+        for name in
+            names.into_iter().rev().take(DISTURBED_MAX.saturating_sub(self.system.clients.guests_busy()))
+        {
+            let generation = None;
+            self.write_once(match rng.below(6) {
+                0 => Write::StartVm { name, generation },
+                1 => Write::StopVm { name, generation },
+                2 => Write::UpdateVm {
+                    spec: draw::spec(&self.scenario.workload, &name, rng),
+                    name,
+                    generation,
+                },
+                3 => Write::DeleteVm { name, generation, keep_volumes: rng.ratio(1, 4) },
+                _ => Write::MoveVm {
+                    name,
+                    generation,
+                    to: None,
+                    restart: rng.ratio(1, 4),
+                    live: rng.ratio(1, 2),
+                },
+            });
+        }
+    }
+
+    /// Lets the same read arrive many times at once.
+    fn send_burst(&mut self, rng: &mut Rng) {
+        let backup = Request::Backup { from: self.system.checkers.newest_revision() };
+        let request = if rng.ratio(1, 4) { backup } else { self.odd_read(rng) };
+        let Some(to) = rng.pick(&self.system.askable).copied() else { return };
+        let Some(host) = self.home_of(to) else { return };
+        for _ in 0..BURST {
+            self.system.odd_requests += 1;
+            let ticket = Ticket(TICKETS + self.system.odd_requests);
+            self.trace_request(to, ticket, 0, &request);
+            self.on_request(host, to, ticket, Box::new(request.clone()));
         }
     }
 
@@ -61,8 +123,12 @@ impl Simulation<'_, Cluster> {
         Some(Request::Write { id, write })
     }
 
-    /// A write about a host that takes nothing away from the cluster.
+    /// A write about a host that takes no host away from the cluster.
     fn mistake(&self, rng: &mut Rng) -> Write {
+        let lost = self.vms_of_clients(|vm| vm.phase == Phase::Lost);
+        if let Some(name) = rng.pick(&lost).filter(|_| rng.ratio(1, 2)).cloned() {
+            return Write::ChooseVolumes { name, node: self.any_node(rng), generation: None };
+        }
         match rng.below(5) {
             0 => Write::RemoveHost { node: if self.hosts.len() == 1 { self.hosts[0].node } else { NOBODY } },
             1 => Write::MarkHostLost { node: NOBODY },

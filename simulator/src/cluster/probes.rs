@@ -6,12 +6,12 @@ use blixard_node::hypervisor::Run;
 use blixard_node::ids::{NodeId, VmId};
 use blixard_node::time::{Duration, Time};
 
-use super::Cluster;
 use super::process::End;
+use super::{Cluster, ClusterEvent};
 use crate::backends::disk::Loss;
 use crate::backends::hypervisor::{Fact, Truth};
-use crate::engine::Simulation;
 use crate::engine::probes::{ClusterProbe, Probe};
+use crate::engine::{Event, Simulation};
 use crate::scenario::FaultKind;
 use crate::trace::violation::{Subjects, Violation};
 
@@ -95,6 +95,16 @@ impl Simulation<'_, Cluster> {
         self.system.last_runs.0.insert(run.vm, (truth.host, truth.at));
     }
 
+    /// Checks how long VMs are down, again and again until the cluster is healed.
+    pub(super) fn check_downtime(&mut self) {
+        let (now, max) = (self.true_time(), self.scenario.run.downtime_max);
+        if max > Duration::ZERO && !self.is_healed() {
+            let result = self.system.downtime.look(now, &self.system.checkers, max);
+            self.system.checkers.note(now, result);
+            self.push(Duration::from_millis(100), Event::System(ClusterEvent::Downtime));
+        }
+    }
+
     /// Checks that a VM is not frozen because a host was busy.
     fn check_calm(&mut self, truth: &Truth, run: Run) {
         if self.is_healed() || !self.scenario.is_calm() {
@@ -125,6 +135,7 @@ impl Simulation<'_, Cluster> {
                 }
                 Fact::RunThawed { run, .. } => {
                     self.system.frozen_runs.remove(&(truth.host, run));
+                    self.system.chores += 1;
                     self.hit(ClusterProbe::FrozenVmContinued);
                 }
                 Fact::RunStarted { run, .. } => {
@@ -133,6 +144,7 @@ impl Simulation<'_, Cluster> {
                         last.is_some_and(|(host, at)| *host != truth.host && truth.at.since(*at) < QUICKLY);
                     self.hit_if(quickly, ClusterProbe::MovedQuickly);
                 }
+                Fact::Ordered { run: Some(_), .. } => self.system.chores += 1,
                 Fact::Thawed => self.hit_if(past_deadline, ClusterProbe::WokePastDeadline),
                 _ => {}
             }

@@ -20,7 +20,7 @@ use crate::engine::probes::ClusterProbe;
 use crate::engine::{Event, NEVER, Simulation};
 use crate::scenario::{CrashPoint, RareEvent, Storage, Trigger};
 use crate::trace::Kind;
-use crate::trace::violation::{Subjects, Violation};
+use crate::trace::violation::Finding;
 use crate::trace::words::word;
 
 /// The node's own invariants are checked once in this many turns of a process. A check costs far
@@ -70,7 +70,7 @@ impl Simulation<'_, Cluster> {
         let network = SimNetwork::new(&config.peers);
         let (clock, disk) = (host.clock.clone(), host.own.disk.clone());
         let seed = host.node_rng.u64();
-        let opened = Runtime::open(config, seed, clock, network, disk, host.own.hypervisor.attach());
+        let opened = Runtime::open(config.clone(), seed, clock, network, disk, host.own.hypervisor.attach());
         match opened {
             _ if dies_opening => {
                 self.hit(ClusterProbe::DiedOpening);
@@ -80,7 +80,11 @@ impl Simulation<'_, Cluster> {
             }
             Ok(process) => {
                 host.own.turns = 0;
-                self.counts.rot_harmless += u64::from(std::mem::take(&mut host.own.suspect));
+                if std::mem::take(&mut host.own.suspect) {
+                    self.counts.rot_harmless += 1;
+                    // After a power loss, a flipped bit in the last write looks as if that write was never finished.
+                    host.own.persistence = Default::default();
+                }
                 host.own.busy_until = self.now.get();
                 host.own.shown = Shown::default();
                 let details = [host.node.0, u64::from(host.life)];
@@ -89,6 +93,7 @@ impl Simulation<'_, Cluster> {
                 }
                 self.system.checkers.on_host(host.node, host.own.offers.capacity);
                 host.process = Some(Box::new(process));
+                self.check_opening(number, config);
                 self.counts.starts += 1;
                 self.log(Kind::Started, Some(number), details);
                 let level = self.hosts[number].own.level;
@@ -202,7 +207,7 @@ impl Simulation<'_, Cluster> {
     fn run_turn(&mut self, number: usize) {
         let host = &mut self.hosts[number];
         let Some(process) = &host.process else { return };
-        let inputs = process.inbox_len() as u64;
+        let inputs = process.inbox().len() as u64;
         let (now, node, inbox_max) = (Time(self.now.get()), host.node, INBOX_MAX + HYPERVISOR_INPUTS_MAX);
         self.system.checkers.on_queue(now, node, "the inbox", inputs as usize, inbox_max);
         if !process.is_writing() {
@@ -210,6 +215,7 @@ impl Simulation<'_, Cluster> {
                 return self.crash(number);
             }
             self.maybe_disk_fault(number);
+            self.check_inputs(number);
         }
         self.running = Some(number);
         let Some(process) = &mut self.hosts[number].process else { return };
@@ -295,6 +301,7 @@ impl Simulation<'_, Cluster> {
     fn after_release(&mut self, number: usize, inputs: u64) {
         let now = self.now.get();
         let mut events = std::mem::take(&mut self.system.scratch.events);
+        let mut replies = std::mem::take(&mut self.system.scratch.replies);
         // If the process is below the cluster's feature level, the other results of the turn do not
         // count.
         let mut below_level = None;
@@ -302,10 +309,14 @@ impl Simulation<'_, Cluster> {
         let is_followed = self.is_followed(number);
         if let Some(process) = &mut self.hosts[number].process {
             events.extend(process.take_events());
+            replies.extend(process.take_replies());
             below_level = events.iter().find_map(levels_if_below);
             if below_level.is_none() && is_followed {
                 self.system.checkers.on_turn(Time(now), process.node(), &events);
             }
+        }
+        if below_level.is_none() {
+            self.check_effects(number, &events, &replies);
         }
         let sends = self.flush(number);
         self.log(Kind::Turned, Some(number), [inputs, 0, sends]);
@@ -325,7 +336,7 @@ impl Simulation<'_, Cluster> {
         if led || self.hosts[number].own.leads.is_some() {
             self.note_own_lease(number);
         }
-        self.release_replies(number);
+        self.release_replies(number, replies);
         self.plan_hypervisor(number);
         let mut takes = self.scenario.process.turn.draw(&mut self.hosts[number].process_rng);
         if self.rare_events.fires(RareEvent::ProcessTurnSlow, number) {
@@ -339,7 +350,7 @@ impl Simulation<'_, Cluster> {
             if host.own.turns.is_multiple_of(CHECK_EVERY) {
                 process.node().check();
             }
-            if process.inbox_len() > 0 {
+            if process.inbox().len() > 0 {
                 self.schedule_turn(number);
             }
         }
@@ -395,7 +406,8 @@ impl Simulation<'_, Cluster> {
         if is_about_its_log && self.is_left_behind(number) {
             return;
         }
-        if matches!(event, NodeEvent::HostLost { .. }) {
+        if let NodeEvent::HostLost { node } = event {
+            self.check_loss(node);
             self.trigger(Trigger::HostLost, number);
         }
         let mut told = |what, detail, other| self.log(Kind::Told, Some(number), [what, detail, other]);
@@ -474,9 +486,7 @@ impl Simulation<'_, Cluster> {
         }
         let node = self.hosts[number].node;
         let message = format!("host {} reports a message of host {}: {reason}", node.0, from.0);
-        let subjects = Subjects { nodes: vec![node.0], ..Subjects::default() };
-        let violation = Violation { property: "valid-messages", message, at: self.true_time(), subjects };
-        self.system.wrong_report.get_or_insert(violation);
+        self.fail_at_end(Err(Finding::new("valid-messages", message).nodes([node])));
     }
 
     // Ending.

@@ -16,7 +16,7 @@ use super::host::Presence;
 use super::process::End;
 use super::{Cluster, Members, setup};
 use crate::backends::disk::Loss;
-use crate::checkers::{Missing, Overdue, Up};
+use crate::checkers::{Missing, Overdue, Up, warnings};
 use crate::engine::partitions::links_of;
 use crate::engine::{Ending, Simulation, streams};
 use crate::scenario::Outcome;
@@ -73,6 +73,8 @@ impl Simulation<'_, Cluster> {
         if !self.scenario.workload.clean_up {
             return Ok(());
         }
+        // A host outside the core may have joined since, and have been lost again.
+        self.account_for_lost_hosts();
         let start = |name| Write::StartVm { name, generation: None };
         let delete = |name| Write::DeleteVm { name, generation: None, keep_volumes: false };
         for write in [start, delete] {
@@ -88,8 +90,8 @@ impl Simulation<'_, Cluster> {
     /// Runs until the core has converged, and has then been quiet for `quiet_for`.
     fn converge(&mut self, watch: &mut Watch, quiet_for: Duration) -> Result<(), Ending> {
         let mut overdue = Overdue::default();
-        // The time until which the core must stay quiet, and the numbers of runs and entries before.
-        let mut quiet: Option<(u64, [u64; 2])> = None;
+        // The time until which the core must stay quiet, and its work before.
+        let mut quiet: Option<(u64, [u64; 3])> = None;
         loop {
             let end = quiet.map_or(watch.end, |(until, _)| until.max(watch.end));
             let now = (self.now.get() + LOOK_EVERY.0).min(end).max(self.now.get());
@@ -100,13 +102,21 @@ impl Simulation<'_, Cluster> {
             if self.has_failed() {
                 return Err((Outcome::Safety, None));
             }
-            let work = [self.system.checkers.checked().runs, self.system.checkers.newest_revision().0];
+            let work = [
+                self.system.checkers.checked().runs,
+                self.system.checkers.newest_revision().0,
+                self.system.chores,
+            ];
             let mut missing = self.missing(&watch.core);
             if let Some((_, before)) = quiet.filter(|(_, before)| *before != work) {
-                let (runs, entries) = (work[0] - before[0], work[1] - before[1]);
-                let problem =
-                    format!("{runs} VMs started and {entries} entries were written without a fault");
+                let [runs, entries, chores] = [0, 1, 2].map(|kind| work[kind] - before[kind]);
+                let problem = format!(
+                    "without a fault, there were {runs} starts, {entries} entries and {chores} other steps"
+                );
                 missing.push(Missing::new(problem, None, "become quiet"));
+            }
+            if missing.is_empty() && quiet.is_some_and(|(until, _)| now >= until) {
+                missing.extend(self.nodes(&watch.core).into_iter().filter_map(warnings::missing));
             }
             overdue.look(self.true_time(), &missing);
             match overdue.finding(&missing) {
@@ -141,7 +151,7 @@ impl Simulation<'_, Cluster> {
         nodes.iter().for_each(|node| node.check());
         let undecided = self.system.checkers.finish(now, &nodes).err();
         if !self.has_failed()
-            && let Some(violation) = self.system.wrong_report.take()
+            && let Some(violation) = self.system.lesser_violation.take()
         {
             self.fail_with(violation);
         }
@@ -362,7 +372,13 @@ impl Simulation<'_, Cluster> {
     fn missing_snapshot(&self, node: &Node) -> Option<Missing> {
         let (log, cluster) = (node.consensus(), &self.scenario.cluster);
         let entries = log.applied.saturating_sub(log.first_index);
-        (entries > cluster.keep_entries.saturating_add(2 * cluster.snapshot_every)).then(|| {
+        let bytes: usize =
+            (log.first_index..=log.applied).filter_map(|index| node.log_data(index)).map(<[u8]>::len).sum();
+        // The log may become as large as the snapshot.
+        let snapshot = self.hosts[self.home_of(node.id())?].own.persistence.snapshot_bytes();
+        let is_large =
+            (bytes as u64).saturating_sub(cluster.keep_bytes) > snapshot.max(cluster.snapshot_every_bytes);
+        (is_large || entries > cluster.keep_entries.saturating_add(2 * cluster.snapshot_every)).then(|| {
             let problem = format!("host {} keeps {entries} applied entries", node.id().0);
             Missing::new(problem, node.id(), format!("compact its log after entry {}", log.first_index))
         })

@@ -58,7 +58,9 @@ impl Cluster {
             volume_moves: Default::default(),
             odd_requests: 0,
             coverage: Coverage::new(&settings),
-            wrong_report: None,
+            downtime: Default::default(),
+            chores: 0,
+            lesser_violation: None,
             decided: 0,
             last_runs: probes::LastRuns::default(),
             frozen_runs: BTreeSet::new(),
@@ -165,6 +167,12 @@ impl Simulation<'_, Cluster> {
         let host = &self.hosts[number];
         let known = |other: &usize| match self.phase {
             Phase::WarmUp => *other == 0,
+            // A member needs no peers on its command line.
+            Phase::Safety
+                if (self.seed + number as u64).is_multiple_of(2) && host.own.persistence.has_joined() =>
+            {
+                false
+            }
             _ => self.hosts[*other].own.presence == Presence::Member && !self.is_left_behind(*other),
         };
         let peers = (0..self.hosts.len()).filter(|other| self.hosts[*other].node != host.node).filter(known);

@@ -14,7 +14,7 @@ use blixard_node::state::Vm;
 use blixard_node::time::Duration;
 
 use super::{Cluster, ClusterEvent, trace_values};
-use crate::backends::hypervisor::{Fact, Parcel};
+use crate::backends::hypervisor::{Fact, Order, Parcel};
 use crate::backends::network::{Place, Sent};
 use crate::engine::network::Fate;
 use crate::engine::probes::ClusterProbe;
@@ -73,11 +73,13 @@ impl Simulation<'_, Cluster> {
             }
             return self.lose(number, id, to, kind, MessageLoss::NoProcess);
         };
-        if process.inbox_len() >= INBOX_MAX {
+        if process.inbox().len() >= INBOX_MAX {
             return self.lose(number, id, to, kind, MessageLoss::Full);
         }
-        // Every member invites every host. Nobody gets an invite of a cluster that was left behind.
-        let invited_by = self.key(number).filter(|_| !self.is_left_behind(number));
+        // Every member invites every host but strangers, until the host has joined. Nobody gets an invite of a
+        // cluster that was left behind.
+        let has_invite = message.cluster.0 == 0 && !self.is_left_behind(number) && !self.is_stranger(from);
+        let invited_by = self.key(number).filter(|_| has_invite).or(self.own_invite(from));
         let credentials = Credentials { key: self.key(from), invited_by };
         let place = self.hosts[from].own.place;
         let Some(process) = self.hosts[number].process.as_mut() else { return };
@@ -92,7 +94,7 @@ impl Simulation<'_, Cluster> {
             && !is_damaged
         {
             // A heartbeat from before a reboot grants no lease: its time is from the old clock.
-            if ack.sent <= self.hosts[number].clock.local_at(self.true_time()) {
+            if ack.ttl > Duration::ZERO && ack.sent <= self.hosts[number].clock.local_at(self.true_time()) {
                 self.system.checkers.on_lease_granted(to, ack.sent, ack.ttl);
             }
             let until = ack.sent + ack.ttl;
@@ -101,9 +103,15 @@ impl Simulation<'_, Cluster> {
         }
         if !is_damaged {
             self.system.coverage.message(kind);
+            self.check_answer_to_stranger(number, &message);
+            self.check_for_forgery(&message);
+            self.maybe_forge(number, &message);
+            self.system.chores += u64::from(
+                self.is_healed() && is_chore(&message.body) && self.askable_members().contains(&message.from),
+            );
         }
         match &message.body {
-            Body::Heartbeat(_) => self.system.checkers.on_heartbeat(to, message.from),
+            Body::Heartbeat(heartbeat) => self.system.checkers.on_heartbeat(to, message.from, heartbeat),
             Body::Forward { request, .. } if matches!(**request, Request::TransferLeader { .. }) => {
                 self.note_transfer(number);
             }
@@ -234,16 +242,20 @@ impl Simulation<'_, Cluster> {
 
     /// Sends a request to a node. `operation` is 0 for the operator's requests.
     pub(super) fn ask(&mut self, to: NodeId, ticket: Ticket, operation: u64, request: Request) {
-        let kind = match &request {
+        self.trace_request(to, ticket, operation, &request);
+        if let Some(host) = self.home_of(to) {
+            self.send_request(host, to, ticket, request);
+        }
+    }
+
+    pub(super) fn trace_request(&mut self, to: NodeId, ticket: Ticket, operation: u64, request: &Request) {
+        let kind = match request {
             Request::Write { .. } => word!(REQUESTS, "write"),
             Request::Read { .. } => word!(REQUESTS, "read"),
             Request::TransferLeader { .. } => word!(REQUESTS, "transfer-leader"),
             Request::Backup { .. } => word!(REQUESTS, "backup"),
         };
         self.log(Kind::Asked, None, [ticket.0, to.0, kind, operation]);
-        if let Some(host) = self.home_of(to) {
-            self.send_request(host, to, ticket, request);
-        }
     }
 
     pub(super) fn on_request(&mut self, number: usize, to: NodeId, ticket: Ticket, request: Box<Request>) {
@@ -260,7 +272,7 @@ impl Simulation<'_, Cluster> {
             // The host refuses the connection.
             return self.send_reply(number, ticket, None);
         };
-        if process.inbox_len() < INBOX_MAX {
+        if process.inbox().len() < INBOX_MAX {
             let caller = self.system.people.caller(ticket).unwrap_or(Caller::root(to));
             self.system.coverage.request(&request);
             if is_followed {
@@ -272,10 +284,7 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    pub(super) fn release_replies(&mut self, number: usize) {
-        let Some(process) = &mut self.hosts[number].process else { return };
-        let mut replies = std::mem::take(&mut self.system.scratch.replies);
-        replies.extend(process.take_replies());
+    pub(super) fn release_replies(&mut self, number: usize, mut replies: Vec<(Ticket, Reply)>) {
         for (ticket, reply) in replies.drain(..) {
             self.system.coverage.reply(&reply);
             if self.is_followed(number) {
@@ -334,11 +343,17 @@ impl Simulation<'_, Cluster> {
             let truths = std::mem::take(&mut self.system.scratch.truths);
             self.system.checkers.on_truth(&truths);
             self.probe_facts(&truths);
-            self.check_pauses(&truths);
             for truth in &truths {
                 self.trace_fact(number, &truth.fact);
-                if matches!(truth.fact, Fact::RunStarted { .. }) {
-                    self.trigger(Trigger::VmStarted, number);
+                match truth.fact {
+                    Fact::RunStarted { .. } => self.trigger(Trigger::VmStarted, number),
+                    Fact::Ordered { order: Order::Stop | Order::Kill | Order::Purge, .. } => {
+                        self.trigger(Trigger::VmStops, number);
+                    }
+                    Fact::Ordered { order: Order::Send | Order::Receive, .. } => {
+                        self.trigger(Trigger::VmMoves, number);
+                    }
+                    _ => {}
                 }
             }
             self.system.scratch.truths = truths;
@@ -386,6 +401,17 @@ impl Simulation<'_, Cluster> {
         for number in to.into_iter().chain([from]) {
             self.plan_hypervisor(number);
         }
+    }
+}
+
+/// Whether a message is needed only after a change.
+fn is_chore(body: &Body) -> bool {
+    match body {
+        Body::Raft(raft) => !raft.entries.is_empty(),
+        Body::Heartbeat(heartbeat) => heartbeat.volumes.is_some(),
+        Body::HeartbeatAck(ack) => ack.assignments.is_some(),
+        Body::SnapshotChunk(_) | Body::WakeUp => true,
+        _ => false,
     }
 }
 

@@ -4,22 +4,9 @@ use blixard_node::codec::decode_conf_change;
 use blixard_node::message::{Body, Message};
 
 use super::Cluster;
+use crate::backends::raft_types as raft;
 use crate::engine::Simulation;
 use crate::scenario::Trigger;
-
-/// The numbers of raft's messages, entries and membership changes in `eraftpb.proto`.
-mod raft {
-    pub(super) const APPEND: u64 = 3;
-    pub(super) const REQUEST_VOTE: u64 = 5;
-    pub(super) const VOTE: u64 = 6;
-    pub(super) const TIMEOUT_NOW: u64 = 14;
-    pub(super) const REQUEST_PRE_VOTE: u64 = 17;
-    pub(super) const PRE_VOTE: u64 = 18;
-    /// An entry that changes the members.
-    pub(super) const MEMBERSHIP_ENTRY: u64 = 2;
-    pub(super) const ADD: u64 = 0;
-    pub(super) const REMOVE: u64 = 1;
-}
 
 /// Whether the message is a vote, or asks for one.
 pub(super) fn is_vote(message: &Message) -> bool {

@@ -140,6 +140,10 @@ words! {
         Exchange = "exchange",
         /// A node has confirmed a client's write. Mostly, that is the leader or a member next to it.
         Confirmed = "confirmed",
+        /// An agent ends a VM, or removes its data.
+        VmStops = "vm-stops",
+        /// An agent begins to send or to receive a running VM.
+        VmMoves = "vm-moves",
     }
 }
 

@@ -83,4 +83,12 @@ rare_events! {
     ClientAnsweredTwice = client_answered_twice => random.chance(2, 100),
     /// The connection breaks while the answer is in transit.
     ClientCutOff = client_cut_off => random.chance(2, 100),
+    /// A hypervisor fails to list its VMs, or to end one.
+    HypervisorRequestFails = hypervisor_request_fails => random.chance(5, 100),
+    /// The disk with a node's store is low on space in one measurement, and that with the volumes may not be.
+    DiskStoreLow = disk_store_low => random.chance(2, 20),
+    /// An operator frees some space on a disk that guests have filled, but not enough.
+    DiskPartlyFreed = disk_partly_freed => random.chance(2, 20),
+    /// A stranger sends a changed copy of a member's message, without the member's key.
+    NetForged = net_forged => random.chance(10, 200),
 }

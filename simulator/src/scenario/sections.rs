@@ -154,7 +154,7 @@ settings! {
     /// The lengths of the phases.
     pub struct Run, random(random, _cluster) {
         /// The warm-up: the cluster forms, without faults or clients.
-        warmup: Duration [..=WEEK] = Duration::from_secs(20),
+        warmup: Duration [..=WEEK] = Duration::from_secs(20) => Duration::from_secs(random.between(1, 6)),
         /// The safety phase: clients work while faults occur.
         duration: Duration [MILLISECOND..=WEEK] = Duration::from_secs(120)
             => Duration::from_secs(random.between(20, 120)),
@@ -168,6 +168,9 @@ settings! {
         /// without an intact quorum. A run that still loses its quorum violates liveness, unless
         /// bits have flipped on a voter's disk. With `false`, such a run is inconclusive.
         keep_quorum: bool = true => !random.one_in(16),
+        /// How long a VM may be down in the safety phase, if it should run and a host has room for
+        /// it. 0 means no limit.
+        downtime_max: Duration = Duration::ZERO,
     }
 }
 

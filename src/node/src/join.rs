@@ -7,10 +7,11 @@ use crate::context::{Context, Me};
 use crate::effects::Event;
 use crate::hypervisor::truncate_reason;
 use crate::ids::{ClusterId, NodeId};
-use crate::key::Key;
+use crate::key::{Key, NO_INVITE};
 use crate::member::{self, Member};
 use crate::message::Body;
 use crate::probes::Probe;
+use crate::state::State;
 use crate::time::{Duration, Time};
 
 /// The time between two requests to join.
@@ -97,7 +98,13 @@ impl Join {
 
     /// Sends a request to join if one is due. `known` are members that an earlier process knew, and
     /// `leader` is the current one if the node knows it.
-    pub(crate) fn advance(&mut self, ctx: &mut Context<'_>, known: &[Member], leader: Option<NodeId>) {
+    pub(crate) fn advance(
+        &mut self,
+        ctx: &mut Context<'_>,
+        known: &[Member],
+        replica: Option<&State>,
+        leader: Option<NodeId>,
+    ) {
         if std::mem::take(&mut self.begins) {
             ctx.out.writes.identity = Some(ctx.me.identity);
             ctx.out.directory = Some(ctx.me.config.peers.clone());
@@ -113,7 +120,14 @@ impl Join {
         let leader = leader.filter(|_| self.doubted && self.refused_by.is_none());
         let leader = self.leader.take().or(leader).filter(|leader| *leader != me);
         let lists = [&self.members[..], known, &ctx.me.config.peers];
-        let known: Vec<NodeId> = lists.into_iter().flatten().map(|member| member.node).collect();
+        let mut known: Vec<NodeId> = lists.into_iter().flatten().map(|member| member.node).collect();
+        // The replica may be newer than the directory.
+        let more: Vec<_> = replica
+            .iter()
+            .flat_map(|state| state.hosts.keys())
+            .filter(|host| !known.contains(host))
+            .collect();
+        known.extend(more);
         let next = || known.get(self.tries % known.len().max(1)).copied();
         // The only member of a cluster sends the request to itself.
         let Some(to) = leader.or_else(next).or((ctx.me.identity.cluster != ClusterId(0)).then_some(me))
@@ -166,7 +180,7 @@ impl Join {
                     ctx.out.directory = Some(members.clone());
                     self.members = members;
                 }
-                if leader.is_none() {
+                if leader.is_none() && from != ctx.id() {
                     // Nobody can welcome the node now.
                     self.refused_by = None;
                 }
@@ -186,6 +200,9 @@ impl Join {
                 }
                 ctx.event(Event::Joined);
             }
+            // The sender may only have missed that this member joined. It can confirm a removal, but not tell of one.
+            Body::Refused { reason, .. }
+                if reason == NO_INVITE && self.is_member(ctx.me) && self.refused_by.is_none() => {}
             Body::Refused { reason, below } if !self.refused => {
                 if self.is_member(ctx.me) && !self.is_confirmed(from, ctx) {
                     return ctx.hit(Probe::RefusalUnconfirmed);

@@ -55,7 +55,7 @@ impl FromStr for Key {
     }
 }
 
-/// The refusal of a new node without an invite.
+/// The refusal of a new node without an invite. Members recognize it by this text, so it must not change.
 pub(crate) const NO_INVITE: &str = "a new node needs an invite: run \"blixard cluster invite\" on a member, and start \
                                     this node with the command that it prints";
 

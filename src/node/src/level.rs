@@ -13,6 +13,7 @@
 //! | 3 | the state records that a VM has exited for good; incarnations and keys in the member directory; limits in bytes for the state; people, their roles and their changes; paused VMs; restored clusters; secrets of VMs |
 //! | 4 | pinned VMs: they run on without a lease; leases that become shorter; VMs stay with their volumes; VMs can be moved by hand; starts wait for room; priorities and groups of VMs |
 //! | 5 | VMs move while they run |
+//! | 6 | a VM that moves while it runs keeps others of its group away from its next host, too; no volumes move to a host that leaves |
 //!
 //! A host announces its level with a label. Versions of level 1 store and forward labels that they
 //! do not know, so all replicas have the same state.
@@ -31,7 +32,7 @@ pub struct Level(pub u32);
 impl Level {
     pub const FIRST: Self = Self(1);
     /// The level of this version.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
     /// The first level with [`Action::RaiseLevel`].
     pub const RAISED: Self = Self(2);
     /// The first level that stores the reason of a cordon.
@@ -65,6 +66,10 @@ impl Level {
     pub const MOVES: Self = Self(4);
     /// The first level whose VMs can move while they run.
     pub const LIVE_MOVES: Self = Self(5);
+    /// The first level at which anti-affinity counts both hosts of a live move.
+    pub const MOVING_NEIGHBOURS: Self = Self(6);
+    /// The first level at which no volumes move to a host that leaves.
+    pub const EMPTY_LEAVERS: Self = Self(6);
     /// The first level whose state knows the volumes of each host.
     pub const VOLUMES: Self = Self(4);
     /// The first level whose clusters can shorten their leases.

@@ -157,7 +157,7 @@ impl Node {
     /// The member directory as the node knows it, voters first.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
-        match self.controller.state() {
+        match self.controller.state().filter(|_| !self.is_served_as_worker()) {
             Some(state) => state.directory(self.controller.voters()),
             None => self.agent.members().to_vec(),
         }
@@ -261,7 +261,7 @@ impl Node {
         self.forwards.expire(leader, ctx);
         self.controller.advance_clock(ctx);
         if !self.agent.must_end_runs() {
-            self.join.advance(ctx, self.agent.members(), leader);
+            self.join.advance(ctx, self.agent.members(), self.controller.state(), leader);
         }
         for _ in 0..LOOPBACK_ROUNDS_MAX {
             if self.me.required_level.is_some() {
@@ -440,11 +440,18 @@ impl Node {
         }
         let needs_invite = self.recorded_key(self.id()).is_some() && !self.lists(peer.node);
         if needs_invite && credentials.invited_by.is_none() {
+            if cluster != ClusterId(0) && !self.is_served_as_worker() {
+                // This node may have missed that the sender joined. A current replica has refused removed members above.
+                return;
+            }
             // The answer below would show a stranger the addresses of all members.
             let ctx = &mut Context { now: self.now, me: &mut self.me, out };
             return ctx.answer_peer(peer, Body::Refused { reason: NO_INVITE.into(), below: None });
         }
-        self.point_to_leader(peer, out);
+        // Anybody can sign an invite. Only the leader refuses it, because this node may not know all members.
+        if !needs_invite || self.members().iter().any(|member| member.key == credentials.invited_by) {
+            self.point_to_leader(peer, out);
+        }
     }
 
     fn point_to_leader(&mut self, peer: Peer, out: &mut Effects) {

@@ -103,4 +103,4 @@ pub use address_book::{Address, AddressBook, Route};
 pub use backend::{Clock, Disk, DiskError, Hypervisor, Network};
 pub use memory::MemoryDisk;
 pub use store::RedbDisk;
-pub use turn::{Fatal, Runtime, Turn};
+pub use turn::{Fatal, Runtime, TURN_INPUTS_MAX, Turn};

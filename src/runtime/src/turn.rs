@@ -124,9 +124,9 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
         self.inbox.push_back(input);
     }
 
-    /// Number of queued inputs.
-    pub fn inbox_len(&self) -> usize {
-        self.inbox.len()
+    /// The queued inputs, the oldest first.
+    pub fn inbox(&self) -> impl ExactSizeIterator<Item = &Input> {
+        self.inbox.iter()
     }
 
     /// Whether a write is under way.

@@ -62,7 +62,7 @@ fn random_scenarios_have_no_violation() {
 #[test]
 #[cfg_attr(
     not(feature = "simulation"),
-    ignore = "takes minutes in a debug build; .ci/run runs it in a release build"
+    ignore = "takes minutes in a debug build; the nightly workflow runs it in a release build"
 )]
 fn failure_is_shrunk_to_few_faults() {
     let faulty = Blixard(Some(FaultyBackend::LyingSync));

@@ -216,8 +216,8 @@ mod tests {
                 |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
             assert!(bug.name.chars().all(kebab), "{} is not in kebab case", bug.name);
             assert!(bug.wrong.ends_with('.'), "{}: {:?} is not a sentence", bug.name, bug.wrong);
-            // The bugs from reports were written without knowledge of the checkers.
-            let needs_property = bug.test.is_none() && bug.source.is_none();
+            // The bugs from reports, and those that look for gaps, were written without knowledge of the checkers.
+            let needs_property = bug.test.is_none() && bug.source.is_none() && bug.area != "gaps";
             assert!(bug.breaks.is_empty() != needs_property, "{} is shown by nothing", bug.name);
             let twin = bugs[..place].iter().find(|other| other.name == bug.name || other.wrong == bug.wrong);
             assert_eq!(twin, None, "{} is listed twice", bug.name);

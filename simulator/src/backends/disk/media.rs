@@ -219,6 +219,10 @@ impl Media {
     pub(super) fn publish(&mut self) -> io::Result<()> {
         self.count()?;
         self.record(Op::Rename);
+        self.sync_folder()
+    }
+
+    pub(super) fn sync_folder(&mut self) -> io::Result<()> {
         self.count()?;
         self.record(Op::SyncFolder);
         Ok(())

@@ -108,6 +108,9 @@ struct Inner {
     outcome: Result<(), DiskError>,
     /// The last batch, or the content found by the last process that opened the disk.
     contents: Contents,
+    /// Copies of what was last read and written, for the checkers.
+    loaded: Stored,
+    batch: Option<WriteBatch>,
 }
 
 /// The implementation behind a [`SimDisk`], which documents the methods. The modelled disk ignores
@@ -154,6 +157,8 @@ impl SimDisk {
             in_progress: false,
             outcome: Ok(()),
             contents,
+            loaded: Stored::default(),
+            batch: None,
         })))
     }
 
@@ -204,6 +209,16 @@ impl SimDisk {
     #[must_use]
     pub fn contents(&self) -> Contents {
         self.0.borrow().contents
+    }
+
+    /// Takes the content that the last process has found.
+    pub(crate) fn take_loaded(&self) -> Stored {
+        std::mem::take(&mut self.0.borrow_mut().loaded)
+    }
+
+    /// Takes the last batch, whether it was completed or not.
+    pub(crate) fn take_batch(&self) -> Option<WriteBatch> {
+        self.0.borrow_mut().batch.take()
     }
 
     /// Whether the last batch failed.
@@ -325,6 +340,7 @@ impl Disk for SimDisk {
         let inner = &mut *self.0.borrow_mut();
         let stored = inner.medium.load(&inner.path)?;
         inner.contents = Contents::on_disk(&stored);
+        inner.loaded = stored.clone();
         Ok(stored)
     }
 
@@ -333,6 +349,7 @@ impl Disk for SimDisk {
         assert!(!inner.in_progress, "one batch at a time");
         inner.in_progress = true;
         inner.contents = Contents::in_batch(&batch);
+        inner.batch = Some(batch.clone());
         inner.medium.begin(&inner.path, batch);
     }
 

@@ -1,4 +1,4 @@
-//! A model of a disk: batches are appunstored to a value in memory.
+//! A model of a disk: batches are applied to a value in memory.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -94,6 +94,11 @@ impl Home for SimHome<'_> {
         Ok(SimBackend { media: self.media.clone(), file })
     }
 
+    fn sync_folder(&mut self) -> Result<(), DiskError> {
+        let synced = self.media.lock().sync_folder();
+        synced.map_err(|error| self.failed(&error))
+    }
+
     fn publish(&mut self) -> Result<(), DiskError> {
         let published = self.media.lock().publish();
         published.map_err(|error| self.failed(&error))

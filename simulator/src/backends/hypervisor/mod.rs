@@ -26,10 +26,19 @@ pub use truth::{Fact, Order, Truth};
 pub struct HypervisorHandle {
     host: Rc<RefCell<SimHypervisor>>,
     process: u64,
+    orders: Vec<(OpId, HypervisorRequest)>,
+}
+
+impl HypervisorHandle {
+    /// The requests since the last call, for the checkers.
+    pub(crate) fn take_orders(&mut self) -> Vec<(OpId, HypervisorRequest)> {
+        std::mem::take(&mut self.orders)
+    }
 }
 
 impl blixard_runtime::Hypervisor for HypervisorHandle {
     fn submit(&mut self, op: OpId, request: HypervisorRequest) {
+        self.orders.push((op, request.clone()));
         self.host.borrow_mut().submit(self.process, op, request);
     }
 }
@@ -56,7 +65,7 @@ impl HostHypervisor {
     #[must_use]
     pub fn attach(&self) -> HypervisorHandle {
         let process = self.0.borrow_mut().attach();
-        HypervisorHandle { host: Rc::clone(&self.0), process }
+        HypervisorHandle { host: Rc::clone(&self.0), process, orders: Vec::new() }
     }
 
     /// The hypervisor itself. The guard must not live across another call.

@@ -43,7 +43,7 @@ pub(super) fn keepers(state: &State, vm: &Vm) -> Vec<NodeId> {
 }
 
 /// Whether the VM waits for its host when that is lost.
-fn stays(vm: &Vm) -> bool {
+pub(super) fn stays(vm: &Vm) -> bool {
     vm.spec.failover == FailoverPolicy::Wait || vm.spec.local_volume || vm.volumes_on.is_some()
 }
 

@@ -121,7 +121,9 @@ impl<'a> Room<'a> {
         let near = self.assigned.iter().filter(|(other, _)| value(**other) == Some(own));
         let belongs =
             |other: &&&Vm| other.id != vm.id && other.spec.scheduling.labels == vm.spec.scheduling.labels;
-        Some(near.flat_map(|(_, vms)| vms).filter(belongs).count())
+        let arrives = |to: NodeId| self.state.level >= Level::MOVING_NEIGHBOURS && value(to) == Some(own);
+        let arriving = self.moving.iter().filter(|(to, _)| arrives(*to)).map(|(_, vm)| vm);
+        Some(near.flat_map(|(_, vms)| vms).chain(arriving).filter(belongs).count())
     }
 
     /// The best of `hosts`: the fewest VMs of the group, enough disk space, the fewest VMs, the most free memory.

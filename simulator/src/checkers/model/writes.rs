@@ -28,7 +28,9 @@ pub(in crate::checkers) fn answer(state: &State, write: &Write) -> Result<(), Er
         }
         Write::ChooseVolumes { name, node, generation } => {
             let vm = not_deleted(state, name, *generation)?;
-            host(node)?;
+            refuse_if(host(node)?.leaving && state.level >= Level::EMPTY_LEAVERS, || Error::HostNotFound {
+                node: *node,
+            })?;
             refuse_if(vm.volumes_on != Some(*node) && may_execute(state, vm), || not_stopped(vm))
         }
         Write::CordonHost { node, .. } => host(node).map(drop),
@@ -41,6 +43,27 @@ pub(in crate::checkers) fn answer(state: &State, write: &Write) -> Result<(), Er
             Ok(())
         }
     }
+}
+
+/// The first feature level that knows all parts of a write.
+pub(in crate::checkers) fn level(write: &Write) -> Level {
+    Level(match write {
+        Write::MoveVm { live: true, .. } | Write::ChooseVolumes { generation: Some(_), .. } => 5,
+        Write::MoveVm { .. } | Write::ChooseVolumes { .. } => 4,
+        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. }
+            if spec.on_isolation.is_some() || spec.scheduling != Default::default() =>
+        {
+            4
+        }
+        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } if !spec.secrets.is_empty() => 3,
+        Write::Grant { .. }
+        | Write::Revoke { .. }
+        | Write::LogIn { .. }
+        | Write::MarkHostLost { .. }
+        | Write::SetRecoveryKey { .. } => 3,
+        Write::CordonHost { reason, .. } if !reason.is_empty() => 2,
+        _ => 1,
+    })
 }
 
 /// Whether [`answer`] knows when this error is right.
@@ -115,7 +138,9 @@ fn remove(state: &State, node: NodeId) -> Result<(), Error> {
     let is_last = state.hosts.iter().all(|(other, host)| *other == node || host.leaving);
     refuse_if(is_last, || Error::LastHost { node })?;
     let needs = |vm: &Vm| {
-        host_of(vm).or(home(vm).filter(|_| !vm.deleting)) == Some(node) || vm.purging.contains(&node)
+        host_of(vm).or(home(vm).filter(|_| !vm.deleting)) == Some(node)
+            || vm.purging.contains(&node)
+            || (vm.receiver.is_some_and(|(to, _)| to == node) && state.level >= Level::EMPTY_LEAVERS)
     };
     let vms = state.vms.values().filter(|vm| needs(vm)).count() as u64;
     refuse_if(vms > 0, || Error::HostBusy { node, vms })

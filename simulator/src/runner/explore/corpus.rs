@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::features::{Feature, Features};
 
 /// The most scenarios in a corpus.
-const LEN_MAX: usize = 48;
+const LEN_MAX: usize = 64;
 /// The unit of shares and rates.
 const ONE: u64 = 1 << 24;
 /// The occurrences that each feature counts from the start. Without them, one lucky run would get all the time.
@@ -44,7 +44,8 @@ impl Corpus {
     }
 
     /// Adds a run, unless its family has a better one. A full corpus drops the family that adds least.
-    pub(super) fn add(&mut self, family: u64, scenario: String, features: Features) {
+    /// Returns whether the run is kept.
+    pub(super) fn add(&mut self, family: u64, scenario: String, features: Features) -> bool {
         for (feature, count) in &features.counts {
             *self.totals.entry(*feature).or_insert(PRIOR) += u64::from(*count);
         }
@@ -56,12 +57,15 @@ impl Corpus {
         let value = |kept: &Kept| -> u64 {
             kept.rates().map(|(feature, rate)| rate * ONE / sums[usize::from(feature)]).sum()
         };
-        self.families.insert(family, old.filter(|old| value(old) > value(&new)).unwrap_or(new));
+        let better = old.filter(|old| value(old) > value(&new));
+        let is_best = better.is_none();
+        self.families.insert(family, better.unwrap_or(new));
         if self.families.len() > LEN_MAX
             && let Some((&least, _)) = self.families.iter().min_by_key(|(_, kept)| value(kept))
         {
             self.families.remove(&least);
         }
+        is_best && self.families.contains_key(&family)
     }
 
     /// A scenario to mutate, with its family. Features that have occurred often count little.
@@ -99,7 +103,9 @@ mod tests {
     fn scenario_with_a_rare_feature_stays_and_is_drawn_most() {
         let mut corpus = Corpus::default();
         corpus.add(0, "rare".into(), features(2, 9, 10_000));
-        (1..999).for_each(|family| corpus.add(family, "usual".into(), features(1, 9, 10_000)));
+        (1..999).for_each(|family| {
+            corpus.add(family, "usual".into(), features(1, 9, 10_000));
+        });
         assert_eq!((corpus.scenarios().count(), corpus.features()), (LEN_MAX, 2));
         let mut rng = Rng::new(1, 0);
         assert!((0..20).filter(|_| corpus.draw(&mut rng) == Some((0, "rare"))).count() > 10);

@@ -23,14 +23,35 @@ use features::{Collector, Features};
 pub const WINDOW: usize = 32;
 
 /// The state of a search. A copy of it continues with the same runs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
     seed: u64,
     /// The number of finished runs.
     runs: u64,
     corpus: Corpus,
-    /// The families and the scenario files of the next runs.
-    next: VecDeque<(u64, String)>,
+    /// The number of runs with a violation.
+    failures: u64,
+    origins: BTreeMap<String, Yield>,
+    next: VecDeque<Planned>,
+}
+
+/// A run that was drawn.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Planned {
+    family: u64,
+    /// The name of the mutation, or of another source.
+    origin: String,
+    /// The scenario file.
+    scenario: String,
+}
+
+/// The results of a mutation, or of another source of scenarios.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Yield {
+    /// The number of runs.
+    pub runs: u64,
+    /// The runs that got into the corpus.
+    pub kept: u64,
 }
 
 /// A run with a violation.
@@ -46,10 +67,10 @@ impl Search {
     /// A search that begins with `corpus`, each scenario with a new seed.
     #[must_use]
     pub fn new(seed: u64, mut corpus: Vec<Scenario>) -> Self {
-        let mut search = Self { seed, runs: 0, corpus: Corpus::default(), next: VecDeque::new() };
+        let mut search = Self { seed, ..Self::default() };
         let mut rng = Rng::new(seed, u64::MAX);
         rng.shuffle(&mut corpus);
-        corpus.iter().for_each(|scenario| search.plan(None, scenario, &mut rng));
+        corpus.iter().for_each(|scenario| search.plan(None, "corpus", scenario, &mut rng));
         search
     }
 
@@ -59,7 +80,7 @@ impl Search {
     /// The text is damaged, or from another version.
     pub fn from_json(text: &str) -> Result<Self, String> {
         let search: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
-        for scenario in search.corpus().chain(search.next.iter().map(|(_, text)| text.as_str())) {
+        for scenario in search.corpus().chain(search.next.iter().map(|next| next.scenario.as_str())) {
             Scenario::parse("a scenario", scenario).map_err(|error| error.to_string())?;
         }
         Ok(search)
@@ -69,6 +90,18 @@ impl Search {
     #[must_use]
     pub fn runs(&self) -> u64 {
         self.runs
+    }
+
+    /// The number of runs with a violation.
+    #[must_use]
+    pub fn failures(&self) -> u64 {
+        self.failures
+    }
+
+    /// The results of each mutation, and of the other sources of scenarios.
+    #[must_use]
+    pub fn origins(&self) -> &BTreeMap<String, Yield> {
+        &self.origins
     }
 
     /// The number of features that the runs have reached.
@@ -98,10 +131,10 @@ impl Search {
                     if let Some(result) = finished.remove(&self.runs) {
                         break result;
                     }
-                    while let Some((_, text)) =
+                    while let Some(next) =
                         self.next.get((begun - self.runs) as usize).filter(|_| active < jobs.max(1))
                     {
-                        let (scenario, sender, number) = (parsed(text), sender.clone(), begun);
+                        let (scenario, sender, number) = (parsed(&next.scenario), sender.clone(), begun);
                         // After the end of the search, nobody needs the result.
                         scope.spawn(move || drop(sender.send((number, run_one(system, &scenario)))));
                         (begun, active) = (begun + 1, active + 1);
@@ -109,9 +142,10 @@ impl Search {
                     finished.extend(results.recv());
                     active -= 1;
                 };
-                let (family, scenario) = self.next.pop_front()?;
+                let Planned { family, origin, scenario } = self.next.pop_front()?;
                 self.runs += 1;
                 if let Some(Goal { outcome, property }) = Goal::of(&report) {
+                    self.failures += 1;
                     let expect = Expect {
                         outcome,
                         property: property.into(),
@@ -119,7 +153,9 @@ impl Search {
                     };
                     return Some(Found { scenario: Scenario { expect, ..parsed(&scenario) }, report });
                 }
-                self.corpus.add(family, scenario, features);
+                let counts = self.origins.entry(origin).or_default();
+                counts.runs += 1;
+                counts.kept += u64::from(self.corpus.add(family, scenario, features));
             }
             None
         })
@@ -130,20 +166,19 @@ impl Search {
             let mut rng = Rng::new(self.seed, self.runs + self.next.len() as u64);
             let fresh = random::draw(rng.u64());
             // Fresh scenarios bring what no mutation of the corpus leads to.
-            let parent = if rng.ratio(1, 4) { None } else { self.corpus.draw(&mut rng) };
-            let mutated = parent.map(|(_, parent)| random::mutate(&parsed(parent), &fresh, &mut rng));
-            self.plan(parent.map(|(family, _)| family), &mutated.unwrap_or(fresh), &mut rng);
+            let parent = if rng.ratio(1, 3) { None } else { self.corpus.draw(&mut rng) };
+            let mutated = parent.map(|(_, parent)| random::mutate(parsed(parent), &fresh, &mut rng));
+            let (origin, scenario) = mutated.unwrap_or(("random", fresh));
+            self.plan(parent.map(|(family, _)| family), origin, &scenario, &mut rng);
         }
     }
 
-    fn plan(&mut self, family: Option<u64>, scenario: &Scenario, rng: &mut Rng) {
+    fn plan(&mut self, family: Option<u64>, origin: &str, scenario: &Scenario, rng: &mut Rng) {
         let seed = rng.below(1 << 32);
         let (name, description) = (format!("explored-{seed}"), "From the guided search.".into());
         let resolved = random::resolve(scenario, seed).into_owned();
-        self.next.push_back((
-            family.unwrap_or(seed),
-            Scenario { name, description, seed: Some(seed), ..resolved }.to_toml(),
-        ));
+        let scenario = Scenario { name, description, seed: Some(seed), ..resolved }.to_toml();
+        self.next.push_back(Planned { family: family.unwrap_or(seed), origin: origin.into(), scenario });
     }
 }
 

@@ -116,6 +116,11 @@ fn apply_theme(drawn: &mut Scenario, written: &Scenario, seed: u64) {
     themes::apply(&mut themed, &mut Rng::new(seed, THEMES));
     drawn.copy(&themed, |path| written.draws(path));
     fit_cluster(drawn, written);
+    let is_whole = PARTS.iter().all(|part| written.draws(part)) && written.fixed.is_empty();
+    if !is_whole || !written.faults.is_empty() {
+        // The limit of a theme holds only for its own settings and faults.
+        drawn.run.downtime_max = written.run.downtime_max;
+    }
     if written.draws("clock.drift_ppm") {
         drawn.clock.drift_ppm = drawn.clock.drift_ppm.min(drawn.cluster.drift_bound_ppm);
     }

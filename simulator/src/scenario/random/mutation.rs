@@ -9,75 +9,74 @@ use blixard_node::time::Duration;
 use crate::scenario::{Fault, Scenario, Spread, Trigger};
 
 /// The most `[[fault]]` tables that mutations add up to.
-const FAULTS_MAX: usize = 12;
+const FAULTS_MAX: usize = 24;
 
-/// Settings that can be taken from another scenario. A name with a dot at its end stands for a section.
-const SPLICED: [&[&str]; 5] = [
-    &["workload."],
-    &["hypervisor."],
-    &["buggify."],
-    &[
-        "cluster.voters",
-        "cluster.workers",
-        "cluster.old_hosts",
-        "cluster.sessions_max",
-        "cluster.answers_max",
-    ],
-    &["cluster.snapshot_every", "cluster.keep_entries", "cluster.host_bytes_max", "cluster.specs_bytes_max"],
+/// A change of a scenario. It may take parts of the second one.
+type Mutation = fn(&mut Scenario, &Scenario, &mut Rng);
+
+/// The name for a scenario that only gets another seed.
+const NONE: &str = "new seed";
+
+/// All mutations. `explore` counts for each how often it improves the corpus.
+const MUTATIONS: &[(&str, Mutation)] = &[
+    (NONE, |_, _, _| {}),
+    ("another fault", |scenario, donor, rng| scenario.faults.extend(rng.pick(&donor.faults).cloned())),
+    ("fault repeated", |scenario, _, rng| {
+        change_fault(scenario, rng, |fault| {
+            fault.every = fault.every.map(|every| scaled(every, (1, 3), 200));
+        });
+    }),
+    ("fault length", |scenario, _, rng| {
+        let factor = if rng.ratio(1, 2) { (1, 4) } else { (3, 1) };
+        change_fault(scenario, rng, |fault| fault.lasts = scaled(fault.lasts, factor, 1));
+    }),
+    ("fault moved", move_fault),
+    ("workload", |scenario, donor, rng| splice(scenario, donor, rng, &["workload."])),
+    ("limits", |scenario, donor, rng| {
+        splice(
+            scenario,
+            donor,
+            rng,
+            &[
+                "cluster.sessions_max",
+                "cluster.answers_max",
+                "cluster.snapshot_every",
+                "cluster.keep_entries",
+                "cluster.host_bytes_max",
+                "cluster.specs_bytes_max",
+            ],
+        );
+    }),
 ];
 
-/// Settings of those sections that stay, because the timing depends on them.
-const KEPT: [&str; 5] = [
-    "workload.payload_bytes_max",
-    "workload.vms",
-    "workload.operations_per_second",
-    "workload.timeout",
-    "hypervisor.kill",
-];
+/// Settings that are never taken from another scenario, because the timing depends on them.
+const KEPT: [&str; 4] =
+    ["workload.payload_bytes_max", "workload.vms", "workload.operations_per_second", "workload.timeout"];
 
-/// `parent` with a few changes, some of them taken from `donor`. The result is valid.
+/// `parent` with one change, and the name of that change. The result is valid.
 #[must_use]
-pub fn mutate(parent: &Scenario, donor: &Scenario, rng: &mut Rng) -> Scenario {
-    let mut child = parent.clone();
-    // Without faults, a scenario promises that no VM is ever frozen. That holds only for its own load.
-    for _ in 0..if parent.is_calm() { 0 } else { rng.between(0, 3) } {
-        let mut next = child.clone();
-        change(&mut next, donor, rng);
-        if next.is_valid() && !next.is_calm() {
-            child = next;
-        }
-    }
-    child
+pub fn mutate(parent: Scenario, donor: &Scenario, rng: &mut Rng) -> (&'static str, Scenario) {
+    let (mut child, (name, change)) = (parent.clone(), MUTATIONS[rng.below(MUTATIONS.len() as u64) as usize]);
+    change(&mut child, donor, rng);
+    // These scenarios promise that VMs are not down for long. That holds only for their own load and faults.
+    let is_fixed = parent.is_calm() || child.is_calm() || parent.run.downtime_max > Duration::ZERO;
+    let is_crowded = child.faults.len() > FAULTS_MAX.max(parent.faults.len());
+    if is_fixed || is_crowded || !child.is_valid() { (NONE, parent) } else { (name, child) }
 }
 
-fn change(scenario: &mut Scenario, donor: &Scenario, rng: &mut Rng) {
-    let faults = &mut scenario.faults;
-    match rng.below(10) {
-        0 => faults.retain(|_| rng.ratio(1, 2)),
-        1 | 2 if faults.len() < FAULTS_MAX => faults.extend(rng.pick(&donor.faults).cloned()),
-        3..=5 if !faults.is_empty() => {
-            let other = rng.pick(faults).and_then(|other| other.aim);
-            let place = rng.below(faults.len() as u64) as usize;
-            faults[place] = changed_fault(faults[place].clone(), other, rng).normalized();
-        }
-        6 => scenario.run.duration = Duration(scenario.run.duration.0 / 2).max(Duration::from_secs(8)),
-        _ => splice(scenario, donor, rng),
+fn change_fault(scenario: &mut Scenario, rng: &mut Rng, change: impl FnOnce(&mut Fault)) {
+    let place = rng.below(scenario.faults.len().max(1) as u64) as usize;
+    if let Some(fault) = scenario.faults.get_mut(place) {
+        change(fault);
+        *fault = fault.clone().normalized();
     }
 }
 
-/// A fault that is repeated more often, lasts longer or shorter, is moved to a trigger, or joins the `other` fault
-/// at its trigger.
-fn changed_fault(mut fault: Fault, other: Option<Trigger>, rng: &mut Rng) -> Fault {
-    match rng.below(4) {
-        0 => fault.every = fault.every.map(|every| scaled(every, (1, 3), 200)),
-        1 => fault.lasts = scaled(fault.lasts, if rng.ratio(1, 2) { (1, 4) } else { (3, 1) }, 1),
-        2 if other.is_some() => fault.aim = other,
-        _ => {
-            (fault.aim, fault.within) =
-                (rng.pick(Trigger::ALL).copied(), Spread::millis(0, 1 << rng.below(9)));
-        }
-    }
-    fault
+/// Moves a fault to the trigger of another one, or to any.
+fn move_fault(scenario: &mut Scenario, _: &Scenario, rng: &mut Rng) {
+    let aim = rng.pick(&scenario.faults).and_then(|other| other.aim).or(rng.pick(Trigger::ALL).copied());
+    let within = Spread::millis(0, 1 << rng.below(9));
+    change_fault(scenario, rng, |fault| (fault.aim, fault.within) = (aim, within));
 }
 
 fn scaled(spread: Spread, (times, by): (u64, u64), min_ms: u64) -> Spread {
@@ -85,9 +84,8 @@ fn scaled(spread: Spread, (times, by): (u64, u64), min_ms: u64) -> Spread {
     Spread::millis(scale(spread.min), scale(spread.max))
 }
 
-/// Takes about half of a group of settings from `donor`.
-fn splice(scenario: &mut Scenario, donor: &Scenario, rng: &mut Rng) {
-    let group = SPLICED[rng.below(SPLICED.len() as u64) as usize];
+/// Takes about half of a group of settings from `donor`. A name with a dot at its end stands for a section.
+fn splice(scenario: &mut Scenario, donor: &Scenario, rng: &mut Rng, group: &[&str]) {
     let is_in_group = |path: &str| {
         group.iter().any(|name| path == *name || (name.ends_with('.') && path.starts_with(name)))
     };

@@ -78,7 +78,7 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
     /// Collects inputs for the next turn. Completions of the hypervisor come first, then messages:
     /// both keep leases alive, also during a flood of requests.
     fn collect_inputs(&mut self) {
-        while self.runtime.inbox_len() < TURN_INPUTS_MAX {
+        while self.runtime.inbox().len() < TURN_INPUTS_MAX {
             let Ok(input) = self.mailbox.hypervisor.try_recv() else { break };
             self.runtime.push(input);
         }
@@ -96,11 +96,11 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
             self.runtime.push(Input::Discovered { members });
         }
         // Messages fill at most half of a turn, so that a flood of them leaves room for requests.
-        while self.runtime.inbox_len() < TURN_INPUTS_MAX / 2 {
+        while self.runtime.inbox().len() < TURN_INPUTS_MAX / 2 {
             let Ok(delivery) = self.mailbox.messages.try_recv() else { break };
             self.push_message(delivery);
         }
-        while self.runtime.inbox_len() < TURN_INPUTS_MAX {
+        while self.runtime.inbox().len() < TURN_INPUTS_MAX {
             let Ok(request) = self.mailbox.requests.try_recv() else { break };
             self.push_request(request);
         }

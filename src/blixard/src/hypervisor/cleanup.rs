@@ -36,10 +36,19 @@ fn kill_by_token_or_lock(token: &str, lock: &Path) {
             continue;
         };
         let path = process.path();
-        if has_variable(&path, variable.as_bytes()) || lock.is_some_and(|lock| has_open(&path, lock)) {
+        if has_variable(&path, variable.as_bytes())
+            || lock.is_some_and(|lock| has_own_files(&path) && has_open(&path, lock))
+        {
             let _ = pidfd_send_signal(&pidfd, Signal::KILL);
         }
     }
+}
+
+/// A new child of this process has all its open files, until it has executed its own program.
+fn has_own_files(process: &Path) -> bool {
+    let arguments = |process: &Path| fs::read(process.join("cmdline")).unwrap_or_default();
+    let theirs = arguments(process);
+    !theirs.is_empty() && theirs != arguments(Path::new("/proc/self"))
 }
 
 fn has_variable(process: &Path, variable: &[u8]) -> bool {
@@ -99,6 +108,11 @@ mod tests {
         let mut with_token = sleep("cafe", Stdio::null());
         let mut with_lock = sleep("", file.into());
         let mut unrelated = sleep("cafe2", Stdio::null());
+        for child in [&with_token, &with_lock] {
+            while !has_own_files(Path::new(&format!("/proc/{}", child.id()))) {
+                std::thread::yield_now();
+            }
+        }
         kill_by_token_or_lock("cafe", &lock);
         assert_eq!(with_token.wait().unwrap().signal(), Some(9));
         assert_eq!(with_lock.wait().unwrap().signal(), Some(9));

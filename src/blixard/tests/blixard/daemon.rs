@@ -1,11 +1,14 @@
 //! Daemons with real sockets in one process. Their disks are in memory, and they have no
-//! hypervisor.
+//! hypervisor. The tests of environment variables start real nodes.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::member_channel::{self, invite, transport};
+use crate::nodes::Nodes;
 use blixard::daemon::{self, Config, End, HostClock, Parts};
 use blixard_node::command::HostSpec;
 use blixard_node::config::{NodeConfig, Settings};
@@ -288,4 +291,86 @@ async fn peer_stream_without_a_sender_or_with_garbage_is_refused() {
     let status = client.exchange(request).await.expect_err("sends garbage");
     assert_eq!(status.code(), Code::InvalidArgument);
     member.until("it still leads", |status| status.leader == Some(1)).await;
+}
+
+// ---- Environment variables
+
+#[tokio::test]
+async fn members_connect_to_the_advertised_address() {
+    let mut nodes = Nodes::new();
+    let (peer, advertised) = (nodes.address(1), nodes.address(9));
+    let listener = tokio::net::TcpListener::bind(&advertised).await.expect("binds");
+    nodes.start(1, 1, &[]);
+    nodes.until_members(1, 1).await;
+    nodes.start_with(2, 2, &["--peer", &peer], &[("BLIXARD_ADVERTISE", advertised.as_str())]);
+    assert_eq!(nodes.until_members(1, 2).await.members[1].address, advertised);
+    let accepted = tokio::time::timeout(STEP_MAX, listener.accept()).await;
+    assert!(matches!(accepted, Ok(Ok(_))), "{}", nodes.logged(1));
+}
+
+#[tokio::test]
+async fn node_with_storage_in_memory_starts_a_new_cluster_each_time() {
+    for (mode, is_kept) in [("memory", false), ("redb", true)] {
+        let mut nodes = Nodes::new();
+        let variables = [("BLIXARD_STORAGE_MODE", mode)];
+        nodes.start_with(1, 1, &[], &variables);
+        let before = nodes.until_members(1, 1).await.cluster;
+        nodes.stop(1);
+        nodes.start_with(1, 1, &[], &variables);
+        assert_eq!(nodes.until_members(1, 1).await.cluster == before, is_kept, "{mode}");
+    }
+}
+
+#[tokio::test]
+async fn log_has_the_given_filter_and_format() {
+    let mut nodes = Nodes::new();
+    let variables = [("BLIXARD_LOG", "off,blixard::cli=info"), ("BLIXARD_LOG_FORMAT", "json")];
+    nodes.start_with(1, 1, &[], &variables);
+    nodes.until_members(1, 1).await;
+    nodes.stop(1);
+    let log = nodes.logged(1);
+    assert!(log.contains(r#""message":"starting""#), "{log}");
+    for line in log.lines() {
+        let event: serde_json::Value = serde_json::from_str(line).expect(line);
+        assert!(event["target"].as_str().is_some_and(|target| target.starts_with("blixard::cli")), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn insecure_node_warns_and_refuses_clients_without_encryption() {
+    let mut nodes = Nodes::new();
+    nodes.start_with(1, 1, &[], &[("BLIXARD_INSECURE", "true")]);
+    nodes.until_members(1, 1).await;
+    nodes.until_logged(1, "--insecure has no effect").await;
+    let plain = Channel::from_shared(format!("http://{}", nodes.address(1))).expect("a URI");
+    let mut client = VmServiceClient::new(plain.timeout(STEP_MAX).connect_lazy());
+    let status = client.list(v1::ListVmsRequest::default()).await.expect_err("is not encrypted");
+    assert_eq!(status.code(), Code::Unauthenticated);
+}
+
+/// A `nix` that records its arguments, and builds nothing.
+const FAKE_NIX: &str = r#"#!/bin/sh
+echo "$*" >> "$0.calls"
+case "$1" in
+flake) echo '{"url": "path:/base?narHash=sha256-a"}' ;;
+build) exit 1 ;;
+esac
+"#;
+
+#[tokio::test]
+async fn nix_gets_the_given_base_and_time_limit() {
+    let mut nodes = Nodes::new();
+    let (nix, module) = (nodes.path("nix"), nodes.path("web.nix"));
+    fs::write(&nix, FAKE_NIX).unwrap();
+    fs::set_permissions(&nix, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::write(&module, "{ }\n").unwrap();
+    let path = nix.parent().unwrap().to_str().unwrap();
+    let variables = [("PATH", path), ("BLIXARD_NIX_BASE", "github:me/base"), ("BLIXARD_NIX_TIMEOUT", "47m")];
+    nodes.start_with(1, 1, &[], &variables);
+    nodes.until_members(1, 1).await;
+    nodes.run(&["vm", "create", "web", "--config", module.to_str().unwrap(), "--memory", "64"]);
+    nodes.run(&["vm", "start", "web", "--no-wait"]);
+    let calls = || fs::read_to_string(nodes.path("nix.calls")).unwrap_or_default();
+    nodes.until(|| calls().contains("declaredRunner")).await;
+    assert!(calls().contains(" github:me/base ") && calls().contains(" --timeout 2820 "), "{}", calls());
 }

@@ -46,6 +46,11 @@ impl Nodes {
 
     /// Starts node `id` on the address of `host`.
     pub(crate) fn start(&mut self, id: u64, host: u64, more: &[&str]) {
+        self.start_with(id, host, more, &[]);
+    }
+
+    /// The same, with these environment variables.
+    pub(crate) fn start_with(&mut self, id: u64, host: u64, more: &[&str], variables: &[(&str, &str)]) {
         let log = fs::File::options()
             .create(true)
             .append(true)
@@ -53,6 +58,7 @@ impl Nodes {
             .expect("opens");
         let child = Command::new(binary())
             .env_clear()
+            .envs(variables.iter().copied())
             .args(["node", "--id", &id.to_string(), "--bind", &self.address(host), "--data-dir"])
             .arg(self.path(&format!("data-{id}")))
             .args(more)

@@ -409,6 +409,8 @@ impl Agent {
     /// Uses the directory of a leader.
     pub(crate) fn replace_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
         if !members.is_empty() {
+            // The network may have got another directory since, from an old replica or from a redirect.
+            ctx.out.directory = Some(members.clone());
             self.unconfirmed.clear();
             self.set_members(members, ctx);
         }

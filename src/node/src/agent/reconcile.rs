@@ -15,6 +15,7 @@ use crate::hypervisor::{
 };
 use crate::ids::{OpId, VmId};
 use crate::probes::Probe;
+use crate::spec::Wanted;
 use crate::time::{Duration, Time};
 
 /// The time that a guest has to power off.
@@ -54,7 +55,9 @@ pub(super) enum Decision {
 fn takes_place(local: &LocalVm, now: Time) -> bool {
     match local.state {
         VmState::Running(run) => !local.is_assigned(run),
-        VmState::Stopping(run, _) => !local.is_assigned(run) && now.since(local.state_since) < STOP_REPEAT,
+        VmState::Stopping(run, _) | VmState::Unknown(run) => {
+            !local.is_assigned(run) && local.first_stop.is_none_or(|since| now.since(since) < STOP_REPEAT)
+        }
         _ => false,
     }
 }
@@ -63,6 +66,10 @@ impl Agent {
     pub(super) fn reconcile(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         self.vms.values_mut().for_each(|local| local.give_up_move(now));
+        // A VM may have to wait for something else as well. A timer in the past would keep the node busy.
+        for local in self.vms.values_mut() {
+            local.retry_at.take_if(|at| *at <= now);
+        }
         let is_free = !self.vms.values().any(|local| takes_place(local, now));
         ctx.hit_if(!is_free, Probe::StartsWaitForOldRuns);
         let waits = |local: &LocalVm| local.is_prepared && self.has_unrecorded_volumes(local);
@@ -123,8 +130,10 @@ impl Agent {
                 _ => Some(Decision::Prepare),
             };
         }
+        // A VM can end just before it has to make room, under the same generation.
+        let must_stop = local.assignment().is_some_and(|assigned| assigned.wanted == Wanted::Stopped);
         match local.unconfirmed {
-            Some(run) if !local.has_ended() => Some(Decision::Kill(run)),
+            Some(run) if must_stop || !local.has_ended() => Some(Decision::Kill(run)),
             _ if local.must_purge() && is_due => Some(Decision::Purge),
             // The next assignments decide whether the VM starts again, unless the host gets none any more.
             _ if self.assignments == Assignments::Expired
@@ -214,10 +223,14 @@ impl Agent {
         let state = match op {
             Op::Prepare(_) => VmState::Preparing(id),
             Op::Start(run) => {
+                (local.first_stop, local.start_timed_out) = (None, false);
                 local.unconfirmed = Some(run);
                 VmState::Starting(run, id)
             }
-            Op::Stop(run) => VmState::Stopping(run, id),
+            Op::Stop(run) => {
+                local.first_stop.get_or_insert(now);
+                VmState::Stopping(run, id)
+            }
             Op::Purge(_) => VmState::Purging(id),
             Op::Send(_) | Op::List | Op::Extend | Op::Pause => unreachable!("no decision leads to {op:?}"),
         };
@@ -380,6 +393,15 @@ impl Agent {
         if !self.vms.contains_key(&run.vm) && self.assignments != Assignments::Current {
             ctx.hit(Probe::EarlyExit);
             return self.remember_early_exit(run, *exit, reason, now);
+        }
+        // Before the first list, the agent does not know the runs of earlier processes.
+        if let Some(local) = self
+            .vms
+            .get_mut(&run.vm)
+            .filter(|local| !self.listed && local.state == VmState::Idle && local.is_assigned(run))
+        {
+            local.unconfirmed = Some(run);
+            local.set_state(VmState::Running(run), now);
         }
         let is_current = |local: &&mut LocalVm| local.run() == Some(run);
         let Some(local) = self.vms.get_mut(&run.vm).filter(is_current) else {

@@ -74,7 +74,9 @@ impl Agent {
         self.space.measured(disks.used);
         let is_in_use = |vm: &VmName| {
             let is_it = |local: &super::LocalVm| {
-                local.is_prepared && local.assignment().is_some_and(|assigned| assigned.name == *vm)
+                // An earlier process has prepared the VMs that this one has adopted.
+                (local.is_prepared || local.run().is_some())
+                    && local.assignment().is_some_and(|assigned| assigned.name == *vm)
             };
             self.vms.values().any(is_it)
         };

@@ -84,6 +84,8 @@ pub(super) struct LocalVm {
     pub(super) note: String,
     /// The VM is being killed because its guest did not become ready.
     pub(super) start_timed_out: bool,
+    /// The time of the first attempt to end the newest run.
+    pub(super) first_stop: Option<Time>,
     /// The number of failures in a row.
     failures: u32,
     /// The earliest time for the next attempt after a failure.
@@ -96,8 +98,10 @@ pub(super) struct LocalVm {
     pub(super) ended_under: Option<(Run, Generation)>,
     /// The reason of the last failure.
     reason: String,
-    /// The number of starts after the first one, under the current assignment.
+    /// The number of starts after the first one.
     restarts: u32,
+    /// The run whose starts are counted. It outlasts the lease.
+    counted: Option<Run>,
     pub(super) was_started: bool,
     /// An exit that was reported while the agent had no assignments.
     pub(super) early_exit: Option<(Run, Exit, String)>,
@@ -130,11 +134,13 @@ impl LocalVm {
             frozen_since: None,
             note: String::new(),
             start_timed_out: false,
+            first_stop: None,
             failures: 0,
             retry_at: None,
             ended_under: None,
             reason: String::new(),
             restarts: 0,
+            counted: None,
             was_started: false,
             early_exit: None,
         }
@@ -153,7 +159,7 @@ impl LocalVm {
     /// spec keeps that of the assignment before.
     pub(super) fn assign(&mut self, mut assignment: Assignment, now: Time) {
         let old = self.assignment.as_ref();
-        if old.is_none_or(|old| old.run != assignment.run) {
+        if self.counted.replace(assignment.run) != Some(assignment.run) {
             self.restarts = 0;
             self.was_started = false;
         }
@@ -212,6 +218,7 @@ impl LocalVm {
     }
 
     pub(super) fn stop_completed(&mut self, run: Run, now: Time) {
+        self.first_stop = None;
         if self.unconfirmed.is_some_and(|unconfirmed| unconfirmed.epoch <= run.epoch) {
             self.unconfirmed = None;
         }

@@ -91,6 +91,9 @@ impl Controller {
             hosts != state.hosts.len() || matches!(command.action, Action::AddHost { .. });
         if let Some(leader) = &mut self.leader_state {
             leader.maintenance_due = true;
+            if hosts != state.hosts.len() {
+                leader.leases.members_changed();
+            }
             leader.hosts_to_wake.extend(applied.changed_hosts);
             match command.action {
                 Action::AddHost { node, .. } => leader.leases.watch(node, ctx.now.boot),

@@ -55,10 +55,19 @@ impl Node {
 
     /// Whether the replicated state or the member directory has a node.
     pub(super) fn lists(&self, node: NodeId) -> bool {
+        let is_replicated = || {
+            self.controller.state().is_some_and(|state| state.member(node).is_some())
+                || self.controller.membership().contains(node)
+        };
         node == self.id()
-            || self.controller.state().is_some_and(|state| state.member(node).is_some())
             || self.agent.members().iter().any(|member| member.node == node)
-            || self.controller.membership().contains(node)
+            || (is_replicated() && !self.is_served_as_worker())
+    }
+
+    /// Whether a leader serves the agent, and none updates the replica. A former voter keeps its replica for ever, with
+    /// hosts that were removed since.
+    pub(super) fn is_served_as_worker(&self) -> bool {
+        self.controller.leader().is_none() && self.agent.is_served(self.now.boot)
     }
 }
 

@@ -398,6 +398,8 @@ impl Apply<'_> {
             self.state.with_local_volume_on(node).filter(|vm| vm.assigned.is_none() && !vm.deleting).count();
         let purging = host.purging.keys().filter(|vm| !host.vms.contains_key(vm)).count();
         let vms = (host.vms.len() + stopped + purging) as u64;
+        let vms =
+            vms + if self.state.level >= Level::EMPTY_LEAVERS { host.receiving.len() as u64 } else { 0 };
         if vms > 0 {
             return Err(RequestError::HostBusy { node, vms });
         }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::scheduler::Reservations;
 use super::{Host, State, Vm};
 use crate::ids::NodeId;
+use crate::level::Level;
 use crate::spec::{Labels, Scheduling, VmSpec};
 
 /// The number of VMs of each group on each host.
@@ -65,6 +66,13 @@ impl State {
         let own = vm.assigned.map(|(node, _)| node);
         let others = self.groups.0.get(labels).into_iter().flatten();
         let others = others.map(|(node, count)| (*node, count - u64::from(own == Some(*node))));
+        let moving = self
+            .moving
+            .iter()
+            .filter(|_| self.level >= Level::MOVING_NEIGHBOURS)
+            .filter_map(|name| self.vm(name));
+        let moving = moving.filter(|other| other.id != vm.id && other.spec.scheduling.labels == *labels);
+        let others = others.chain(moving.filter_map(|other| Some((other.receiver?.0, 1))));
         for (node, count) in others.chain(reserved.of_group(labels)).filter(|(_, count)| *count > 0) {
             let Some(host) = self.hosts.get(&node) else { continue };
             if let Some(value) = value_of(spread, node, host) {

@@ -18,7 +18,7 @@ impl State {
         let priority = vm.spec.scheduling.priority;
         let has_lower = self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority);
         let makes_room = |host: &Host| !host.lost && !host.making_room.is_empty();
-        if !has_lower || self.hosts.values().any(makes_room) {
+        if !has_lower || self.awaits_hosts() || self.hosts.values().any(makes_room) {
             return Vec::new();
         }
         let on = |(node, host): (&NodeId, &Host)| {

@@ -110,7 +110,12 @@ impl Apply<'_> {
         expected: Option<Generation>,
     ) -> Result<Generation, RequestError> {
         let vm = self.find_not_deleting(name, expected)?;
-        if !self.state.hosts.contains_key(&node) {
+        if self
+            .state
+            .hosts
+            .get(&node)
+            .is_none_or(|host| host.leaving && self.state.level >= Level::EMPTY_LEAVERS)
+        {
             return Err(RequestError::HostNotFound { node });
         }
         let generation = vm.generation;

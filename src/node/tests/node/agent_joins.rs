@@ -228,3 +228,46 @@ fn joining_node_accepts_a_refusal_from_any_cluster() {
         assert_eq!(agent.events, events);
     }
 }
+
+/// Two members have missed that this one joined.
+#[test]
+fn member_that_is_asked_for_an_invite_stays() {
+    let reason = "a new node needs an invite: run \"blixard cluster invite\" on a member, and start this node with the \
+                  command that it prints";
+    let mut agent = TestAgent::with_lease();
+    agent.deliver(1, refused(None));
+    for _ in 0..4 {
+        agent.run(SECOND + INSTANT);
+        let asked = *agent.join_targets().last().expect("it asks again");
+        agent.deliver(asked, Body::Refused { reason: reason.into(), below: None });
+    }
+    assert!(!agent.events.iter().any(|event| matches!(event, Event::Refused { .. })), "{:?}", agent.events);
+}
+
+/// The member asks all members in turn, including itself.
+#[test]
+fn own_answer_does_not_cancel_a_refusal() {
+    let before = TestAgent::with_members(&[1, HOST.0, 2]);
+    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
+    // After this answer to its heartbeat, the member knows no leader.
+    agent.run(INSTANT).deliver(1, not_leader(None, &[]));
+    agent.deliver(1, refused(Some(Level(9))));
+    assert_eq!(agent.join_targets(), [1], "its second request went to itself");
+    agent.run(SECOND + INSTANT);
+    assert_eq!((agent.join_targets(), agent.events.len()), (vec![1, 2], 0));
+    agent.deliver(2, refused(Some(Level(9))));
+    assert_eq!(agent.events, [below_level()]);
+}
+
+#[test]
+fn new_node_joins_only_the_configured_cluster() {
+    for (configured, joined) in [(OTHER_CLUSTER, NO_CLUSTER), (CLUSTER, CLUSTER)] {
+        let mut cluster = Cluster::of(1);
+        cluster.add(2);
+        cluster.crash(2);
+        cluster.machines.get_mut(&2).unwrap().config.cluster = Some(configured);
+        cluster.open(2);
+        cluster.run(secs(3));
+        assert_eq!(cluster.node(2).identity().cluster, joined);
+    }
+}

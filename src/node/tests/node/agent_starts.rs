@@ -350,3 +350,33 @@ fn lease_does_not_count_if_it_comes_without_a_spec_that_the_agent_lacks() {
         agent.expect_probe(Probe::AckWithoutAssignments);
     }
 }
+
+#[test]
+fn restarts_are_still_counted_after_the_lease_has_ended() {
+    let mut agent = TestAgent::running(to_run(1, 1));
+    agent.vm_exits(run(1, 1), Exit::Crashed, "").run(SECOND).complete(Ok(Done::Started));
+    assert_eq!(agent.report_of(1).restarts, 1);
+    agent.leader = None;
+    agent.run(secs(9));
+    agent.leader = Some(NodeId(1));
+    agent.assign(vec![to_run(1, 1)]).run(secs(5));
+    assert_eq!(agent.report_of(1).restarts, 1);
+}
+
+/// The old run may still use the memory that the new VM needs.
+#[test]
+fn starts_wait_for_a_run_whose_kill_has_failed() {
+    let waiting = || {
+        let mut agent = TestAgent::running(to_run(1, 1));
+        agent.assign(vec![to_run(2, 1)]).expect_requests(["kill 1/1", "prepare 2/1"]);
+        let kill = agent.requests[agent.requests.len() - 2].0;
+        agent.complete(prepared()).complete_op(kill, uncertain()).expect_requests([]);
+        agent.run(secs(5)).expect_requests(["kill 1/1"]);
+        agent
+    };
+    waiting().complete(Ok(Done::Stopped)).expect_requests(["start 2/1"]);
+    // The wait ends 15 s after the first kill, although there are later ones.
+    let mut agent = waiting();
+    agent.complete(uncertain()).run(secs(9)).expect_requests(["kill 1/1"]);
+    agent.run(secs(2)).expect_requests(["start 2/1"]);
+}

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::prelude::*;
 
 #[test]
-fn node_publishes_member_addresses_only_when_they_change() {
+fn node_publishes_member_addresses_when_they_change_and_not_with_each_write() {
     let (mut cluster, leader, _) = Cluster::three();
     let address_of_4 = |cluster: &Cluster| {
         let newest = cluster.directories[&leader].last().unwrap();
@@ -15,8 +15,9 @@ fn node_publishes_member_addresses_only_when_they_change() {
     };
     cluster.directories.clear();
     cluster.write(create("web", spec())).unwrap();
+    cluster.write(create("db", spec())).unwrap();
     cluster.run(secs(5));
-    assert_eq!(cluster.directories[&leader], Vec::<Vec<_>>::new());
+    assert!(cluster.directories[&leader].len() <= 1, "only the answer to every 16th heartbeat repeats them");
 
     cluster.add(4);
     cluster.run(secs(5));

@@ -111,3 +111,19 @@ fn leader_finds_a_host_for_an_exited_vm_without_one() {
     let reply = leader.write(start("job"));
     assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
 }
+
+#[test]
+fn vm_that_ends_just_before_it_makes_room_is_reported_as_stopped() {
+    let mut agent = TestAgent::running(job(false));
+    agent.set_running([]).vm_exits(run(1, 1), Exit::PoweredOff, "");
+    agent.assign(vec![Assignment { wanted: Wanted::Stopped, ..job(false) }]);
+    agent.complete(Ok(Done::Stopped)).expect_phase(Phase::Stopped);
+}
+
+#[test]
+fn exit_between_the_first_assignments_and_the_first_list_counts() {
+    let mut agent = TestAgent::open();
+    agent.leader = Some(NodeId(1));
+    agent.run(SECOND).assign(vec![job(false)]).vm_exits(run(1, 1), Exit::PoweredOff, "");
+    agent.set_running([]).run(secs(3)).expect_phase(Phase::Exited);
+}

@@ -1,6 +1,8 @@
 //! Work of the leader without a request: placing VMs, removing hosts and changing voters.
 
-use crate::leader_fixture::{SNAPSHOT, Setup, TestLeader};
+use blixard_node::secrets::{Secret, Secrets};
+
+use crate::leader_fixture::{SNAPSHOT, Setup, TestLeader, offer};
 use crate::prelude::*;
 
 #[test]
@@ -108,4 +110,24 @@ fn leaving_leader_transfers_leadership_to_a_reachable_voter() {
     assert!(leader.has(Probe::TransferredBeforeDemotion));
     assert_eq!(leader.transfer_targets.first(), Some(&NodeId(3)));
     assert!(!leader.transfer_targets.contains(&NodeId(2)));
+}
+
+/// The leader would get no copy of the key for secrets.
+#[test]
+fn leader_without_a_recorded_key_creates_no_keyring() {
+    let secrets = Secrets::Open([("token".to_owned(), Secret::from(b"abc".to_vec()))].into());
+    let write = create("web", VmSpec { secrets, ..spec() });
+    let mut setup = Setup::new(&[1, 2, 3], 3);
+    setup.host(1).spec = offer(1).with_key(None);
+    // The leader's announcement of its key is not committed.
+    setup.ack_max = SNAPSHOT + 1;
+    let mut leader = setup.lead();
+    assert_eq!(leader.write(write.clone()), Some(Err(RequestError::NoLeader)));
+    leader.run_with_heartbeats(SECOND, &[2, 3]);
+    assert_eq!(leader.proposed("share key 1"), 0);
+    leader.resume_commits();
+    leader.run_with_heartbeats(secs(5), &[2, 3]);
+    assert_eq!(leader.proposed("share key 1"), 1, "its key is recorded now");
+    let reply = leader.write(write);
+    assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
 }

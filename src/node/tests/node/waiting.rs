@@ -2,7 +2,9 @@
 
 use blixard_node::space::VolumeList;
 use blixard_node::spec::{Labels, Scheduling};
+use blixard_node::state::Host;
 
+use crate::leader_fixture::{SNAPSHOT, Setup, TestLeader, message_from, report};
 use crate::prelude::*;
 use crate::state_fixture::{TestState, generation_of, host};
 
@@ -116,6 +118,43 @@ fn host_that_makes_room_takes_no_vm_of_a_low_priority() {
     assert_eq!(placed(&state), [("new".into(), 1)]);
 }
 
+/// The state ignores further reports of a VM that has ended, so the VM would never leave its host.
+#[test]
+fn exit_is_not_recorded_while_a_vm_may_have_to_make_room() {
+    let report_job = |leader: &mut TestLeader, phase| {
+        let heartbeat = Heartbeat { reports: vec![report(1, phase)], ..leader.next_heartbeat(2) };
+        leader.turn(message_from(2, Body::Heartbeat(heartbeat)));
+    };
+    let mut setup = Setup::new(&[1, 2, 3], 3);
+    setup.host(1).cordoned = true;
+    setup.host(3).cordoned = true;
+    setup.vm("job", VmSpec { restart: RestartPolicy::Never, ..sized(4, 1) }, Some(2));
+    setup.vm("new", important(1, 4), None).wanted = Wanted::Running;
+    setup.ack_max = SNAPSHOT + 1;
+    let mut leader = setup.lead();
+    assert_eq!(leader.proposed("room for new: stop 1"), 1);
+    report_job(&mut leader, Phase::Exited);
+    leader.resume_commits();
+    assert!(!leader.state().vms[&name("job")].has_ended());
+    report_job(&mut leader, Phase::Stopped);
+    leader.run(SECOND);
+    assert_eq!(leader.state().vms[&name("new")].assigned.map(|(node, _)| node), Some(NodeId(2)));
+}
+
+/// A restored cluster places no VM during that time, so room would not help.
+#[test]
+fn no_vm_makes_room_while_hosts_are_awaited() {
+    let mut state = cluster(1);
+    state.run("low", important(0, 4), 1);
+    start_in_vain(&mut state, "new", important(1, 4));
+    assert_eq!(state.in_the_way_of(state.vm("new")), [state.placement("low", 1)]);
+    let mut awaited = Host::new(host().announcing(Level::NEWEST), Incarnation(0), state.revision);
+    (awaited.lost, awaited.awaited) = (true, true);
+    let restored = State::restore(state.inner.clone(), [(NodeId(2), awaited)], [], []);
+    assert!(restored.awaits_hosts());
+    assert_eq!(restored.in_the_way_of(state.vm("new")), []);
+}
+
 #[test]
 fn groups_spread_over_hosts_and_zones() {
     let mut state = cluster(4);
@@ -155,4 +194,34 @@ fn groups_need_labels_and_priorities_have_limits() {
     for (priority, is_valid) in [(-1_001, false), (-1_000, true), (1_000, true), (1_001, false)] {
         assert_eq!(check(Scheduling { priority, ..Scheduling::default() }).is_ok(), is_valid);
     }
+}
+
+#[test]
+fn vm_that_moves_while_it_runs_keeps_its_group_away_from_both_hosts() {
+    let mut state = cluster(2);
+    state.run("a", web("", "host"), 1);
+    state.report_phase(1, "a", Phase::Running);
+    start_in_vain(&mut state, "b", web("", "host"));
+    assert_eq!(placed(&state), [("b".into(), 2)]);
+    let moves = Write::MoveVm { name: name("a"), generation: None, to: None, restart: false, live: true };
+    state.write_with_placement(moves, Placement::On(NodeId(2)));
+    assert_eq!(placed(&state), []);
+}
+
+#[test]
+fn no_volumes_move_to_a_host_that_leaves() {
+    let (mut state, [two, three]) = (cluster(3), [2, 3].map(NodeId));
+    state.run("a", spec(), 1);
+    state.report_phase(1, "a", Phase::Running);
+    let moves = Write::MoveVm { name: name("a"), generation: None, to: None, restart: false, live: true };
+    state.write_with_placement(moves, Placement::On(two));
+    assert_eq!(
+        state.write(Write::RemoveHost { node: two }),
+        Err(RequestError::HostBusy { node: two, vms: 1 })
+    );
+
+    state.create("b", spec());
+    state.write(Write::RemoveHost { node: three }).unwrap();
+    let chosen = state.write(Write::ChooseVolumes { name: name("b"), node: three, generation: None });
+    assert_eq!(chosen, Err(RequestError::HostNotFound { node: three }));
 }

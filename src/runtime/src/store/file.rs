@@ -121,12 +121,15 @@ impl Home for FileHome {
     }
 
     fn publish(&mut self) -> Result<(), DiskError> {
+        fs::rename(self.temporary(), &self.path).map_err(|error| from_io(&self.path(), &error))?;
+        self.sync_folder()
+    }
+
+    fn sync_folder(&mut self) -> Result<(), DiskError> {
         let folder = match self.path.parent() {
             Some(folder) if !folder.as_os_str().is_empty() => folder,
             _ => Path::new("."),
         };
-        fs::rename(self.temporary(), &self.path)
-            .and_then(|()| File::open(folder)?.sync_all())
-            .map_err(|error| from_io(&self.path(), &error))
+        File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| from_io(&self.path(), &error))
     }
 }

@@ -47,4 +47,10 @@ pub trait Home {
     /// # Errors
     /// When the file cannot be renamed, or the folder cannot be synced.
     fn publish(&mut self) -> Result<(), DiskError>;
+
+    /// Makes the store's name durable.
+    ///
+    /// # Errors
+    /// When the folder cannot be synced.
+    fn sync_folder(&mut self) -> Result<(), DiskError>;
 }

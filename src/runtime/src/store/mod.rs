@@ -66,6 +66,8 @@ impl<B: StoreFile> RedbDisk<B> {
     pub fn open(home: &mut impl Home<File = B>) -> Result<Self, DiskError> {
         let path = home.path();
         if let Some(file) = home.open()? {
+            // Its creator may have died between the rename and the sync. A power loss would then remove the store.
+            home.sync_folder()?;
             return guarded(&path, || Self::open_file(&path, file));
         }
         let file = home.create_temporary()?;

@@ -136,7 +136,9 @@ impl SimHypervisor {
         let Some(slot) = self.runs.get_mut(&parcel.run.vm) else { return };
         if !parcel.is_last {
             let token = slot.token;
-            let copied = if has_arrived { self.faults.start.draw(&mut self.rng) } else { RETRY };
+            let is_slow = has_arrived && self.happens("hypervisor.send_slow", self.faults.start_slow);
+            let copy = if is_slow { self.faults.start_slow_by } else { self.faults.start };
+            let copied = if has_arrived { copy.draw(&mut self.rng) } else { RETRY };
             let parcel = Parcel { is_last: has_arrived, ..parcel };
             return self.schedule(now + copied, Due::Sends { parcel, token });
         }

@@ -366,6 +366,11 @@ impl SimHypervisor {
                 }
             }
             HypervisorRequest::Send { run, to, epoch } => self.send(now, call, run, (to, epoch)),
+            HypervisorRequest::Stop { .. } | HypervisorRequest::Kill { .. } | HypervisorRequest::List
+                if self.is_rare_event(RareEvent::HypervisorRequestFails) =>
+            {
+                self.answer(now, call, Err(uncertain()));
+            }
             HypervisorRequest::Stop { run, grace } => self.stop(now, call, run, Some(grace)),
             HypervisorRequest::Kill { run } => self.stop(now, call, run, None),
             HypervisorRequest::Pause { run } => self.set_paused(now, call, run, true),
@@ -412,9 +417,11 @@ impl SimHypervisor {
     /// Pauses or resumes a run.
     fn set_paused(&mut self, now: Time, call: Call, run: Run, paused: bool) {
         let slot = self.runs.get_mut(&run.vm).filter(|slot| slot.run == run);
+        // A supervisor looks at the deadline before it takes a request.
+        let local = self.clock.local_at(now);
         let hears = |slot: &&mut Slot| {
             let is_up = matches!(slot.state, RunState::Running | RunState::Paused);
-            is_up && !slot.unresponsive && !slot.frozen
+            is_up && !slot.unresponsive && !slot.frozen && local < slot.deadline
         };
         let Some(slot) = slot.filter(hears) else {
             return self.answer(now, call, Err(not_running()));
@@ -469,7 +476,9 @@ impl SimHypervisor {
                 }
                 Due::Sends { parcel, token } => self.send_part(now, parcel, token),
                 Due::StopsResponding { vm, token, name } => {
-                    let is_meant = |slot: &&mut Slot| slot.token == token && !slot.halted;
+                    let is_meant = |slot: &&mut Slot| {
+                        slot.token == token && !slot.halted && slot.state != RunState::Paused
+                    };
                     if let Some(slot) = self.runs.get_mut(&vm).filter(is_meant) {
                         slot.unresponsive = true;
                         self.count(name);

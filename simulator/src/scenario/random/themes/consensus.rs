@@ -199,3 +199,28 @@ pub(super) fn slow_hosts(scenario: &mut Scenario, rng: &mut Rng) {
     scenario.disk.bytes_per_second = rng.between(1_000_000, 2_000_000);
     scenario.process.bytes_per_second = rng.between(1_000_000, 2_000_000);
 }
+
+/// Voters that fall behind all the time, some with entries that were never committed. Snapshots are written and
+/// sent in many parts, so several of them overlap.
+pub(super) fn snapshots(scenario: &mut Scenario, rng: &mut Rng) {
+    clear_others(scenario, rng);
+    scenario.run.duration = Duration::from_secs(20);
+    let cluster = &mut scenario.cluster;
+    (cluster.voters, cluster.workers, cluster.changes_max) = (3, 0, rng.between(1, 20));
+    (cluster.snapshot_every, cluster.keep_entries) = (rng.between(2, 12), rng.between(0, 2));
+    (cluster.snapshot_part_bytes, cluster.chunk_bytes) = (64 << rng.below(5), 256 << rng.below(8));
+    (cluster.sessions_max, cluster.answers_max) = (32, 2);
+    cluster.storage = if rng.ratio(1, 6) { Storage::Redb } else { Storage::Modelled };
+    set_election(scenario, 20, 10);
+    reliable_network(scenario, Spread::micros(200, 5_000));
+    scenario.disk.latency = Spread::micros(200, 1_000 << rng.below(5));
+    (scenario.disk.stall, scenario.disk.stall_for) = (Chance::one_in(200), Spread::millis(20, 300));
+    let work = &mut scenario.workload;
+    (work.clients, work.operations_per_second, work.vms, work.get) = (16, rng.between(10, 60), 4, 1);
+    let (often, short) = (Spread::millis(300, 2_000), Spread::millis(100, 800));
+    for kind in [FaultKind::IsolateLeader, FaultKind::Isolate, FaultKind::Pause, FaultKind::OddRequests] {
+        repeat(scenario, kind, often, short, Among::Any);
+    }
+    let crash = repeat(scenario, FaultKind::Crash, Spread::millis(1_000, 6_000), short, Among::Any);
+    (crash.aim, crash.within) = (Some(Trigger::Snapshot), Spread::millis(0, 50));
+}

@@ -5,7 +5,7 @@ use blixard_node::spec::VmSpec;
 use blixard_node::time::Duration;
 
 use super::{fast_vms, repeat};
-use crate::scenario::{Among, Chance, FaultKind, Scenario, Spread};
+use crate::scenario::{Among, Chance, FaultKind, Scenario, Spread, Trigger};
 
 /// Most features of specs at once on a few VMs, with a few kinds of faults.
 pub(super) fn many_features(scenario: &mut Scenario, rng: &mut Rng) {
@@ -57,7 +57,18 @@ pub(super) fn many_features(scenario: &mut Scenario, rng: &mut Rng) {
             K::PowerOff,
             K::MemberRemove,
         ];
-        repeat(scenario, kinds[rng.below(kinds.len() as u64) as usize], every, lasts, Among::Any);
+        let fault = repeat(scenario, kinds[rng.below(kinds.len() as u64) as usize], every, lasts, Among::Any);
+        if rng.ratio(1, 4) {
+            (fault.aim, fault.within) = (Some(Trigger::VmStops), Spread::millis(0, 20));
+        }
+    }
+    if rng.ratio(1, 8) {
+        repeat(scenario, K::NewCluster, Spread::millis(5_000, 20_000), Spread::millis(10, 5_000), Among::Any);
+    }
+    if rng.ratio(1, 6) {
+        // The new version finds all that the old one has left behind.
+        (scenario.cluster.old_hosts, scenario.cluster.spares) = (1, 0);
+        repeat(scenario, K::Upgrade, Spread::millis(4_000, 20_000), Spread::millis(10, 500), Among::Any);
     }
     repeat(scenario, K::OddRequests, Spread::millis(500, 4_000), lasts, Among::Any);
 }
@@ -74,7 +85,7 @@ pub(super) fn large_state(scenario: &mut Scenario, rng: &mut Rng) {
     (work.create, work.start, work.stop, work.delete, work.get, work.list) = (8, 8, 1, 0, 0, 0);
     (work.vm_vcpus_max, work.vm_memory_mib_max, work.clients) = (1, 16, 32);
     if rng.ratio(1, 2) {
-        (work.vms, work.payload_bytes_max) = (64, VmSpec::PAYLOAD_LEN_MAX as u64);
+        (work.vms, work.list, work.payload_bytes_max) = (64, 4, VmSpec::PAYLOAD_LEN_MAX as u64);
     } else {
         work.vms = 250 << rng.below(4);
     }

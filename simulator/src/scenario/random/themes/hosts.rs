@@ -4,7 +4,7 @@ use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
 
 use super::{busy_vms, clear_others, fast_vms, reliable_network, repeat, set_election, stable_vms};
-use crate::scenario::{Among, Chance, FaultKind, Scenario, Spread, Storage};
+use crate::scenario::{Among, Chance, FaultKind, Scenario, Spread, Storage, Trigger};
 
 /// VMs with new volumes on hosts that are lost soon after.
 pub(super) fn new_volumes(scenario: &mut Scenario, rng: &mut Rng) {
@@ -139,6 +139,11 @@ pub(super) fn live_moves(scenario: &mut Scenario, rng: &mut Rng) {
     let (every, short) = (Spread::millis(1_000, 5_000), Spread::millis(5, 500));
     repeat(scenario, FaultKind::Crash, every, short, Among::Any);
     repeat(scenario, FaultKind::Isolate, every, Spread::millis(100, 4_000), Among::Workers);
+    let kinds = [FaultKind::HostReboot, FaultKind::Pause, FaultKind::Retire, FaultKind::GreedyGuests];
+    let fault = repeat(scenario, kinds[rng.below(4) as usize], every, Spread::millis(5, 2_000), Among::Any);
+    (fault.aim, fault.within) = (Some(Trigger::VmMoves), Spread::millis(0, 200));
+    // With few requests, nothing else ends a move that is stuck.
+    scenario.workload.operations_per_second = 2 << rng.below(5);
 }
 
 /// VMs that several operators stop, start and move with their volumes at the same time.
@@ -177,7 +182,7 @@ pub(super) fn scarce_room(scenario: &mut Scenario, rng: &mut Rng) {
     clear_others(scenario, rng);
     let cluster = &mut scenario.cluster;
     (cluster.voters, cluster.workers, cluster.old_hosts) = (3, rng.between(0, 2), 0);
-    (cluster.host_vcpus, cluster.host_memory_mib) = (rng.between(2, 8), 4_096);
+    (cluster.host_vcpus, cluster.host_memory_mib) = (rng.between(2, 12), 4_096);
     cluster.lease_ttl = Duration::from_millis(rng.between(1_000, 3_000));
     let vcpus = cluster.host_vcpus;
     set_election(scenario, 50, 20);
@@ -185,10 +190,12 @@ pub(super) fn scarce_room(scenario: &mut Scenario, rng: &mut Rng) {
     reliable_network(scenario, Spread::micros(200, 5_000));
     busy_vms(scenario, rng.between(10, 30));
     let work = &mut scenario.workload;
-    (work.vm_vcpus_max, work.stop) = (rng.between(1, vcpus), 2);
+    (work.vm_vcpus_max, work.stop) = (rng.between(vcpus / 2, vcpus), rng.between(0, 2));
+    (work.operations_per_second, work.moves) = (15, rng.below(2));
     (work.priorities, work.groups) = (Chance { numerator: 3, denominator: 4 }, Chance::one_in(4));
     let (every, down) = (Spread::millis(5_000, 15_000), Spread::millis(3_000, 10_000));
     repeat(scenario, FaultKind::HostReboot, every, down, Among::Any);
+    repeat(scenario, FaultKind::Isolate, every, down, Among::Any);
 }
 
 /// Guests that fill the disks of their hosts, and hosts that are lost with them.
@@ -206,6 +213,10 @@ pub(super) fn filled_disks(scenario: &mut Scenario, rng: &mut Rng) {
     stable_vms(scenario, rng.between(4, 12));
     let (soon, long) = (Spread::millis(3_000, 10_000), Spread::millis(10_000, 30_000));
     repeat(scenario, FaultKind::GreedyGuests, soon, long, Among::Any).times = rng.between(2, 4);
+    scenario.workload.operations_per_second = 10;
+    scenario.hypervisor.volumes = Chance::one_in(3);
+    (scenario.buggify.disk_store_low, scenario.buggify.disk_partly_freed) =
+        (Chance::one_in(20), Chance::one_in(4));
     // New daemons find volumes of all sizes.
     repeat(scenario, FaultKind::Crash, soon, Spread::millis(5, 500), Among::Any);
     let down = Spread::millis(3_000, 10_000);

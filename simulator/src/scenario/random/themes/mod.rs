@@ -10,6 +10,7 @@ mod hosts;
 mod leases;
 mod levels;
 mod people;
+mod times;
 
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
@@ -19,7 +20,7 @@ use crate::scenario::{Among, Chance, Fault, FaultKind, Network, Scenario, Spread
 type Theme = fn(&mut Scenario, &mut Rng);
 
 /// All themes. Some are listed several times, to be drawn more often.
-const THEMES: [Theme; 42] = [
+const THEMES: [Theme; 51] = [
     consensus::elections,
     consensus::votes,
     consensus::unreplicated_entries,
@@ -31,6 +32,14 @@ const THEMES: [Theme; 42] = [
     consensus::slow_hosts,
     consensus::storage,
     consensus::storage,
+    consensus::snapshots,
+    consensus::snapshots,
+    times::single_faults,
+    times::single_faults,
+    times::long_runs,
+    times::long_runs,
+    times::long_runs,
+    hosts::scarce_room,
     leases::leases,
     leases::minority,
     leases::clocks,
@@ -54,6 +63,7 @@ const THEMES: [Theme; 42] = [
     hosts::scarce_room,
     hosts::agents,
     hosts::live_moves,
+    hosts::live_moves,
     hosts::volume_moves,
     hosts::filled_disks,
     hosts::filled_disks,
@@ -67,9 +77,9 @@ const THEMES: [Theme; 42] = [
 /// Applies a random theme to `scenario`, or none.
 pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
     match rng.below(100) {
-        0..50 => rng.pick(&THEMES).into_iter().for_each(|theme| theme(scenario, rng)),
-        50..78 => features::many_features(scenario, rng),
-        78 => features::large_state(scenario, rng),
+        0..60 => rng.pick(&THEMES).into_iter().for_each(|theme| theme(scenario, rng)),
+        60..85 => features::many_features(scenario, rng),
+        85 => features::large_state(scenario, rng),
         _ => {}
     }
 }

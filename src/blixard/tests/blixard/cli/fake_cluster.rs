@@ -22,6 +22,10 @@ pub(crate) struct State {
     pub(crate) failures: VecDeque<Status>,
     /// The IDs of all changes so far, including failed ones.
     pub(crate) ids: Vec<v1::RequestId>,
+    /// All moves and restarts so far.
+    pub(crate) moves: Vec<v1::MoveVmRequest>,
+    /// The phases in the next answers about a single VM. Later answers have its real phase.
+    pub(crate) phases: VecDeque<v1::Phase>,
     /// The phase and reason of a VM after the next start or stop.
     pub(crate) next_phase: Option<(v1::Phase, &'static str)>,
     /// How often a VM has been restarted after the next start or stop.
@@ -121,6 +125,7 @@ impl VmService for FakeCluster {
     }
 
     async fn move_vm(&self, request: Request<v1::MoveVmRequest>) -> Answer {
+        self.0.lock().unwrap().moves.push(request.get_ref().clone());
         let v1::MoveVmRequest { id, name, generation, .. } = request.into_inner();
         let request = v1::ChangeVmRequest { id, name, generation };
         self.change(request, v1::Wanted::Running, v1::Phase::Running)
@@ -136,7 +141,11 @@ impl VmService for FakeCluster {
 
     async fn get(&self, request: Request<v1::GetVmRequest>) -> Result<Response<v1::GetVmResponse>, Status> {
         let name = request.into_inner().name;
-        let vm = self.0.lock().unwrap().vms.get(&name).cloned().ok_or_else(|| unknown(&name))?;
+        let mut state = self.0.lock().unwrap();
+        let mut vm = state.vms.get(&name).cloned().ok_or_else(|| unknown(&name))?;
+        if let Some(phase) = state.phases.pop_front() {
+            vm.phase = phase.into();
+        }
         Ok(Response::new(v1::GetVmResponse { revision: 9, vm: Some(vm) }))
     }
 

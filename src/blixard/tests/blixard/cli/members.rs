@@ -1,4 +1,4 @@
-//! Commands that add hosts, remove them, and change the leader.
+//! Commands that add hosts, remove them, balance their VMs, and change the leader.
 
 use blixard_proto::v1;
 use expect_test::expect;
@@ -94,4 +94,27 @@ fn transfer_to_a_silent_voter_says_that_it_does_not_answer() {
         err: error[BLX-CLI-003]: node 3 does not lead yet, and --timeout is over. The cluster continues. Current state: node 3 does not answer, and node 1 leads.
         exit: 6
     "#]]);
+}
+
+#[test]
+fn rebalance_moves_vms_to_the_healthy_host_with_the_fewest() {
+    let cli = TestCli::new();
+    for vm in ["a", "b", "c", "d"] {
+        cli.run(&format!("vm create {vm} --config vm.toml"));
+    }
+    // The fake cluster starts all VMs on node 2.
+    cli.run("vm start a b c d");
+    let mut status = cluster(&[(2, true), (3, false)]);
+    status.members[1].vms = 4;
+    for member in &mut status.members {
+        member.capacity = Some(v1::Resources { vcpus: 8, memory_mib: 1_024 });
+    }
+    cli.state(|state| state.statuses = [status].into());
+    cli.run("host rebalance --dry-run");
+    cli.state(|state| assert!(state.moves.is_empty(), "{:?}", state.moves));
+    cli.run("host rebalance");
+    cli.state(|state| {
+        let moves: Vec<_> = state.moves.iter().map(|sent| (sent.name.as_str(), sent.to)).collect();
+        assert_eq!(moves, [("a", Some(1)), ("b", Some(1))]);
+    });
 }

@@ -440,3 +440,65 @@ fn unknown_command_gets_the_name_of_the_right_one() {
         exit: 2
     "#]]);
 }
+
+#[test]
+fn restart_waits_until_the_vm_runs_again() {
+    let cli = TestCli::new();
+    cli.run("vm create web --config vm.toml");
+    cli.run("vm start web");
+    cli.state(|state| state.phases = [v1::Phase::Stopping, v1::Phase::Starting].into());
+    cli.show("vm restart web");
+    cli.state(|state| assert!(matches!(&state.moves[..], [sent] if sent.restart), "{:?}", state.moves));
+    cli.check(&expect![[r#"
+        $ vm restart web
+        out: web: running on node 2 for 0s
+        err: web: stopping on node 2
+        err: web: starting on node 2
+        exit: 0
+    "#]]);
+}
+
+#[test]
+fn logout_deletes_only_the_key_of_the_named_cluster() {
+    let cli = TestCli::new();
+    let accounts = cli.folder.path().join("blixard/accounts");
+    std::fs::create_dir_all(&accounts).unwrap();
+    let secret = [1_u8; 32];
+    let files = ["aa", "bb"].map(|cluster| {
+        let account = serde_json::json!({"cluster": cluster, "name": "ada", "secret": secret, "members": []});
+        let file = accounts.join(format!("{cluster}.json"));
+        std::fs::write(&file, account.to_string()).unwrap();
+        file
+    });
+    for (args, exit, kept) in [
+        ("logout", 2, [true, true]),
+        ("logout c", 2, [true, true]),
+        ("logout a", 0, [false, true]),
+        ("logout", 0, [false, false]),
+    ] {
+        let output = cli.command(args).env("XDG_STATE_HOME", cli.folder.path()).output().unwrap();
+        assert_eq!(output.status.code(), Some(exit), "{args}: {}", printed(&output));
+        assert_eq!(files.each_ref().map(|file| file.exists()), kept, "{args}");
+    }
+}
+
+#[test]
+fn bash_completes_commands_and_options() {
+    // Calls the function that the script has registered, as the tab key does.
+    let tab = r#"
+        source ./completions
+        COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
+        [[ $(complete -p blixard) =~ -F\ ([^ ]+) ]]
+        "${BASH_REMATCH[1]}" blixard "${@: -1}" "${@: -2:1}"
+        echo "${COMPREPLY[*]}"
+    "#;
+    let cli = TestCli::new();
+    let script = cli.command("completions bash").output().unwrap().stdout;
+    cli.write("completions", &String::from_utf8_lossy(&script));
+    for (typed, word) in [("clu", "cluster"), ("vm resta", "restart"), ("host rebalance --dr", "--dry-run")] {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", tab, "bash", "blixard"]).args(typed.split(' ')).current_dir(cli.folder.path());
+        let output = bash.output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), word, "{}", printed(&output));
+    }
+}

@@ -14,6 +14,7 @@ use crate::level::Level;
 use crate::message::Heartbeat;
 use crate::probes::Probe;
 use crate::request::Read;
+use crate::spec::Phase;
 use crate::state::{Host, State};
 
 impl Leader<'_> {
@@ -41,7 +42,11 @@ impl Leader<'_> {
             self.propose_task(Task::RecordVolumes(from), Action::RecordVolumes { node: from, volumes }, ctx);
         }
         if !self.leader_state.pending_tasks.contains(&Task::RecordReports(from)) {
-            let reports = new_reports(self.state, from, &heartbeat.reports);
+            let mut reports = new_reports(self.state, from, &heartbeat.reports);
+            if self.leader_state.pending_tasks.contains(&Task::AssignVms) {
+                // The VM may be about to make room. If it ended after that, it would never leave its host.
+                reports.retain(|report| report.phase != Phase::Exited);
+            }
             if !reports.is_empty() && self.is_up_to_date() {
                 self.propose_task(Task::RecordReports(from), Action::Report { node: from, reports }, ctx);
             }

@@ -156,6 +156,10 @@ impl Leader<'_> {
         if !is_needed || self.state.level < Level::SECRETS || self.consensus.change_pending() {
             return;
         }
+        if self.state.key_of(ctx.id()).is_none() {
+            // The leader would get no copy. If only a learner had one, nobody could make further ones.
+            return;
+        }
         let Membership { voters, voters_outgoing, learners, .. } = self.consensus.log().membership();
         let nodes = voters.iter().chain(voters_outgoing).chain(learners);
         let nodes: BTreeSet<NodeId> = nodes.copied().collect();

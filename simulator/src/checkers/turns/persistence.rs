@@ -1,0 +1,165 @@
+//! Persistence: after each turn, the disk has all that the node relies on, and the next process reads exactly that.
+//!
+//! A forgotten write otherwise shows only after a crash at the right time, and often only after a second fault.
+
+use blixard_node::ids::NodeId;
+use blixard_node::message::Body;
+use blixard_node::stored::{Stored, WriteBatch};
+
+use super::{Finding, Turn};
+use crate::backends::raft_types::VOTE;
+
+/// The content that a disk should have. It outlives the processes.
+#[derive(Debug, Default)]
+pub(crate) struct Persistence {
+    /// None until a process has read the disk.
+    stored: Option<Stored>,
+    /// The parts of the next snapshot.
+    parts: Vec<u8>,
+}
+
+impl Persistence {
+    /// A process has read `found`. The process before it may have ended during the write `unfinished`.
+    pub(crate) fn opened(
+        &mut self,
+        node: NodeId,
+        found: Stored,
+        unfinished: Option<&WriteBatch>,
+    ) -> Result<(), Finding> {
+        let is_right = self.stored.take().is_none_or(|mut stored| {
+            if let Some(batch) = unfinished.filter(|_| stored != found) {
+                apply(&mut stored, batch);
+            }
+            stored == found
+        });
+        *self = Self { stored: Some(found), parts: Vec::new() };
+        if is_right {
+            return Ok(());
+        }
+        let message = format!("host {} read something else from its disk than it had written", node.0);
+        Err(Finding::new("persistence", message).nodes([node]))
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        self.stored
+            .as_ref()
+            .and_then(|stored| stored.identity)
+            .is_some_and(|identity| identity.cluster.0 != 0)
+    }
+
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.stored
+            .iter()
+            .flat_map(|stored| &stored.snapshot)
+            .map(|snapshot| snapshot.data.len() as u64)
+            .sum()
+    }
+
+    pub(crate) fn turn(&mut self, turn: &Turn<'_>) -> Result<(), Finding> {
+        if let Some(problem) = turn.written.and_then(|batch| self.write(batch).err()) {
+            return turn.wrong("persistence", problem);
+        }
+        match self.stored.as_ref().and_then(|stored| difference(stored, turn)) {
+            Some(what) => {
+                turn.wrong("persistence", format!("has another {what} on its disk than in its memory"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), &'static str> {
+        let Some(stored) = &mut self.stored else { return Ok(()) };
+        let before = progress(stored);
+        apply(stored, batch);
+        if progress(stored).iter().zip(before).any(|(new, old)| *new < old) {
+            return Err("replaced its term, its snapshot or its assignments by older ones");
+        }
+        if let Some(snapshot) = &batch.snapshot {
+            let written = ..batch.snapshot_written as usize;
+            if std::mem::take(&mut self.parts).get(written) != snapshot.data.get(written) {
+                return Err("finished a snapshot whose first parts are not on its disk");
+            }
+        }
+        if let Some(part) = &batch.snapshot_part {
+            self.parts.truncate(part.offset as usize);
+            self.parts.extend_from_slice(&part.data);
+        }
+        Ok(())
+    }
+}
+
+/// The numbers that never fall.
+fn progress(stored: &Stored) -> [u64; 3] {
+    let snapshot = stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+    [stored.hard_state.term, snapshot, stored.agent.assignments_revision.0]
+}
+
+fn apply(stored: &mut Stored, batch: &WriteBatch) {
+    if let Some(snapshot) = &batch.snapshot {
+        stored.entries.retain(|entry| entry.index > snapshot.index && !batch.snapshot_resets_log);
+        stored.snapshot = Some(snapshot.clone());
+    }
+    if let Some(first) = batch.append.first() {
+        stored.entries.truncate(stored.entries.partition_point(|entry| entry.index < first.index));
+        stored.entries.extend_from_slice(&batch.append);
+    }
+    stored.identity = batch.identity.or(stored.identity);
+    stored.hard_state = batch.hard_state.unwrap_or(stored.hard_state);
+    batch.agent.iter().for_each(|agent| stored.agent.clone_from(agent));
+}
+
+fn difference(stored: &Stored, Turn { node, sent, .. }: &Turn<'_>) -> Option<&'static str> {
+    let (log, hard_state) = (node.consensus(), stored.hard_state);
+    let snapshot = stored.snapshot.as_ref().map(|snapshot| (snapshot.index, snapshot.term));
+    let last = stored.entries.last().map(|entry| (entry.index, entry.term)).max(snapshot).unwrap_or_default();
+    let has_other_vote = sent.iter().any(|sent| {
+        matches!(&sent.message.body, Body::Raft(raft) if raft.get_msg_type() as u64 == VOTE
+            && !raft.reject && raft.term == hard_state.term && raft.to != hard_state.vote)
+    });
+    let differences = [
+        (stored.identity != Some(node.identity()), "identity"),
+        (hard_state.term != log.term, "term"),
+        (has_other_vote || (log.is_leader && hard_state.vote != node.id().0), "vote"),
+        (hard_state.commit > log.commit, "commit index"),
+        (last != (log.last_index, node.log_term(log.last_index).unwrap_or(0)), "end of the log"),
+        (stored.agent.assignments_revision != node.assignments_revision(), "revision of its assignments"),
+    ];
+    differences.into_iter().find_map(|(differs, what)| differs.then_some(what))
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_node::stored::{HardState, Snapshot, SnapshotPart};
+
+    use super::*;
+
+    fn empty() -> Persistence {
+        Persistence { stored: Some(Stored::default()), parts: Vec::new() }
+    }
+
+    #[test]
+    fn only_an_unfinished_write_may_be_missing() {
+        let hard_state = HardState { term: 2, vote: 1, commit: 0 };
+        let batch = WriteBatch { hard_state: Some(hard_state), ..WriteBatch::default() };
+        let reads =
+            |hard_state| empty().opened(NodeId(1), Stored { hard_state, ..Stored::default() }, Some(&batch));
+        assert!(reads(hard_state).is_ok() && reads(HardState::default()).is_ok());
+        assert!(reads(HardState { vote: 0, ..hard_state }).is_err());
+
+        let mut disk = empty();
+        disk.write(&batch).unwrap();
+        assert!(disk.opened(NodeId(1), Stored::default(), None).is_err());
+    }
+
+    #[test]
+    fn snapshot_must_begin_with_its_parts() {
+        let after = |part: &'static str| {
+            let (mut disk, part) = (empty(), SnapshotPart { offset: 0, data: part.into() });
+            disk.write(&WriteBatch { snapshot_part: Some(part), ..WriteBatch::default() })?;
+            let snapshot =
+                Snapshot { index: 1, term: 1, membership: Default::default(), data: "abcd".into() };
+            disk.write(&WriteBatch { snapshot: Some(snapshot), snapshot_written: 2, ..WriteBatch::default() })
+        };
+        assert_eq!(["ab", "xy", "a"].map(|part| after(part).is_ok()), [true, false, false]);
+    }
+}

@@ -1,6 +1,7 @@
 //! `cargo xtask bugs`: does the simulator find injected bugs?
 
 mod catalogue;
+mod cpu_limit;
 mod daemon;
 mod search;
 mod simulator;
@@ -45,7 +46,7 @@ pub(crate) struct Args {
     /// Bugs that are searched for at the same time [default: one for each core].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Time limit for each bug, in each range.
+    /// CPU time for each bug, in each range.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     time_per_bug: u64,
     /// Shrink the first failure of each bug, and show how many faults, operations and hosts are

@@ -1,17 +1,16 @@
 //! The search for the first seed that shows a bug.
 
 use std::ops::Range;
-use std::time::Instant;
 
 use super::catalogue::Bug;
-use super::simulator::{Run, Simulator, Violation};
+use super::simulator::{Attempt, Run, Simulator, Violation};
 
 /// The result of a range of seeds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Searched {
     /// Seeds run with the bug.
     pub(super) seeds: u64,
-    /// Time that those runs took, in milliseconds.
+    /// CPU time that those runs took, in milliseconds.
     pub(super) time_ms: u64,
     /// The seed that shows the bug.
     pub(super) found: Option<Find>,
@@ -43,13 +42,12 @@ pub(super) fn search(
 ) -> Result<Searched, String> {
     let mut searched = Searched::default();
     while !seeds.is_empty() && searched.time_ms < time_ms {
-        let began = Instant::now();
         let time_ms = time_ms - searched.time_ms;
-        let (runs, failure) = match scenario {
+        let Attempt { runs, failure, cpu_ms } = match scenario {
             Some(scenario) => simulator.sweep(bug, scenario, &seeds, time_ms)?,
             None => simulator.explore(bug, &seeds, time_ms)?,
         };
-        searched.time_ms += began.elapsed().as_millis() as u64;
+        searched.time_ms += cpu_ms;
         searched.seeds += runs;
         let Some(Run { seed, violation, file, .. }) = failure else { break };
         seeds.start += runs;

@@ -37,6 +37,14 @@ pub(super) struct Run {
     pub(super) violation: Option<Violation>,
 }
 
+/// The runs up to the first failure.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) runs: u64,
+    pub(super) failure: Option<Run>,
+    pub(super) cpu_ms: u64,
+}
+
 /// A violated property.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Violation {
@@ -91,43 +99,35 @@ impl Simulator {
         }
     }
 
-    /// Runs seeds in their order up to the first that fails, and begins none after `time_ms`. Returns
-    /// the number of runs, and the failure.
+    /// Runs seeds in their order up to the first that fails, and begins none after `time_ms` of CPU time.
     pub(super) fn sweep(
         &self,
         bug: &Bug,
         scenario: &str,
         seeds: &Range<u64>,
         time_ms: u64,
-    ) -> Result<(u64, Option<Run>), String> {
+    ) -> Result<Attempt, String> {
         let seeds = format!("{}..{}", seeds.start, seeds.end);
-        let time = format!("{time_ms}ms");
-        let arguments = ["sweep", "--scenario", scenario, "--seeds", &seeds, "--time", &time];
+        let arguments = ["sweep", "--scenario", scenario, "--seeds", &seeds];
         let more = ["--max-failures", "1", "--jobs", "1", "--no-history", "--json"];
-        let output = self.run(Some(bug), &[&arguments[..], &more].concat())?;
+        let (output, cpu_ms) = self.run_for(time_ms, Some(bug), &[&arguments[..], &more].concat())?;
         let runs: Vec<Run> = lines(&output, "run")?;
-        Ok((runs.len() as u64, runs.into_iter().find(|run| run.failed)))
+        Ok(Attempt { runs: runs.len() as u64, failure: runs.into_iter().find(|run| run.failed), cpu_ms })
     }
 
     /// The same for a guided search with the first of `seeds`, and as many runs as there are seeds.
-    pub(super) fn explore(
-        &self,
-        bug: &Bug,
-        seeds: &Range<u64>,
-        time_ms: u64,
-    ) -> Result<(u64, Option<Run>), String> {
+    pub(super) fn explore(&self, bug: &Bug, seeds: &Range<u64>, time_ms: u64) -> Result<Attempt, String> {
         #[derive(Deserialize)]
         struct Summary {
             runs: u64,
         }
-        let (seed, runs, time) =
-            (seeds.start.to_string(), (seeds.end - seeds.start).to_string(), format!("{time_ms}ms"));
+        let (seed, runs) = (seeds.start.to_string(), (seeds.end - seeds.start).to_string());
         let folder = self.tree.with_file_name("explored").join(&bug.name).display().to_string();
-        let arguments = ["explore", "--seed", &seed, "--runs", &runs, "--time", &time];
+        let arguments = ["explore", "--seed", &seed, "--runs", &runs];
         let more = ["--artifacts", &folder, "--jobs", "1", "--json"];
-        let output = self.run(Some(bug), &[&arguments[..], &more].concat())?;
+        let (output, cpu_ms) = self.run_for(time_ms, Some(bug), &[&arguments[..], &more].concat())?;
         let runs = lines(&output, "summary")?.iter().map(|summary: &Summary| summary.runs).sum();
-        Ok((runs, lines(&output, "failure")?.pop()))
+        Ok(Attempt { runs, failure: lines(&output, "failure")?.pop(), cpu_ms })
     }
 
     /// Whether a seed holds without any bug.
@@ -182,6 +182,12 @@ impl Simulator {
     }
 
     fn run(&self, bug: Option<&Bug>, arguments: &[&str]) -> Result<Output, String> {
+        Ok(self.run_for(u64::MAX, bug, arguments)?.0)
+    }
+
+    fn run_for(&self, cpu_ms: u64, bug: Option<&Bug>, arguments: &[&str]) -> Result<(Output, u64), String> {
+        /// The simulator needs some time before it handles signals.
+        const SHORTEST_MS: u64 = 500;
         let mut command = Command::new(&self.program);
         command.args(arguments).current_dir(&self.tree).env_remove(VARIABLE);
         match bug {
@@ -189,10 +195,11 @@ impl Simulator {
             Some(bug) => command.env(VARIABLE, &bug.name),
             None => &mut command,
         };
-        let output = command.output().map_err(|why| format!("{}: {why}", self.program.display()))?;
+        let (output, used_ms) = super::cpu_limit::output(&mut command, cpu_ms.max(SHORTEST_MS))
+            .map_err(|why| format!("{}: {why}", self.program.display()))?;
         const USAGE: i32 = 2;
         match output.status.code() {
-            Some(code) if code != USAGE => Ok(output),
+            Some(code) if code != USAGE => Ok((output, used_ms)),
             _ => Err(format!("{command:?}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr))),
         }
     }

@@ -205,6 +205,7 @@ fn grpc_code(error: &RequestError) -> Code {
         RequestError::InvalidSpec { .. } | RequestError::IdReused { .. } => Code::InvalidArgument,
         RequestError::VmDeleting { .. }
         | RequestError::VmNotStopped { .. }
+        | RequestError::CannotUpdate { .. }
         | RequestError::HostBusy { .. }
         | RequestError::LastHost { .. }
         | RequestError::HostNotLost { .. }
@@ -237,6 +238,9 @@ fn detail(error: &RequestError) -> ErrorDetail {
         | RequestError::VmNotFound { name }
         | RequestError::VmDeleting { name }
         | RequestError::VmNotStopped { name } => detail.vm = name.to_string(),
+        RequestError::CannotUpdate { name, reason } => {
+            (detail.vm, detail.reason) = (name.to_string(), reason.clone())
+        }
         RequestError::GenerationConflict { name, expected, actual } => {
             detail.vm = name.to_string();
             detail.expected_generation = expected.0;
@@ -310,6 +314,7 @@ fn from_detail(detail: ErrorDetail) -> Option<RequestError> {
         "BLX-VM-006" => RequestError::InvalidSpec { reason: detail.reason },
         "BLX-VM-007" => RequestError::TooManyVms { max: detail.count },
         "BLX-VM-008" => RequestError::VmNotStopped { name: name()? },
+        "BLX-VM-014" => RequestError::CannotUpdate { name: name()?, reason: detail.reason },
         "BLX-VM-009" => RequestError::StateFull { name: name()?, max: detail.count },
         "BLX-HOST-001" => RequestError::HostNotFound { node },
         "BLX-HOST-002" => RequestError::HostBusy { node, vms: detail.count },
@@ -356,6 +361,7 @@ mod tests {
             RequestError::GenerationConflict { name: name(), expected: Generation(2), actual: Generation(5) },
             RequestError::VmDeleting { name: name() },
             RequestError::VmNotStopped { name: name() },
+            RequestError::CannotUpdate { name: name(), reason: "it moves".into() },
             RequestError::NoHostFits { name: name(), hosts: vec![(node, "needs 2 vcpus, 1 free".into())] },
             RequestError::InvalidSpec { reason: "vcpus is 0".into() },
             RequestError::TooManyVms { max: 10 },

@@ -32,6 +32,8 @@ same_variants!(
     RecoveryKeySet,
     VolumesChosen,
     VmMoved,
+    VmPaused,
+    VmResumed,
 );
 
 impl Change {

@@ -104,6 +104,32 @@ impl Change {
         Self::new(request.id, Write::UpdateVm { name, generation, spec: Arc::new(spec) })
     }
 
+    /// Converts a call of `Apply`.
+    ///
+    /// # Errors
+    /// When a field is invalid.
+    pub fn apply(request: v1::UpdateVmRequest) -> Result<Self, BadMessage> {
+        let spec = Arc::new(request.spec.ok_or(BadMessage::missing("spec"))?.try_into()?);
+        let (name, generation) = (vm_name(request.name)?, request.generation.map(Generation));
+        Self::new(request.id, Write::ApplyVm { name, generation, spec })
+    }
+
+    /// Converts a call of `Pause`.
+    ///
+    /// # Errors
+    /// When a field is invalid.
+    pub fn pause(request: v1::ChangeVmRequest) -> Result<Self, BadMessage> {
+        Self::of_vm(request, |name, generation| Write::PauseVm { name, generation, paused: true })
+    }
+
+    /// Converts a call of `Resume`.
+    ///
+    /// # Errors
+    /// When a field is invalid.
+    pub fn resume(request: v1::ChangeVmRequest) -> Result<Self, BadMessage> {
+        Self::of_vm(request, |name, generation| Write::PauseVm { name, generation, paused: false })
+    }
+
     /// Converts a `Cordon`.
     ///
     /// # Errors

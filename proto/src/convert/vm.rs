@@ -6,9 +6,11 @@ use blixard_node::ids::{Epoch, Generation, NodeId, Revision, VmId};
 use blixard_node::request::{Transition, VmView};
 use blixard_node::secrets::Secrets;
 use blixard_node::spec::{
-    FailoverPolicy, Isolation, Phase, Port, Protocol, Resources, RestartPolicy, Scheduling, VmSpec, Wanted,
+    FailoverPolicy, Health, HealthCheck, Isolation, Phase, Port, Protocol, Resources, RestartPolicy,
+    Scheduling, VmSpec, Wanted,
 };
-use blixard_node::time::WallMs;
+use blixard_node::state::{Rollout, RolloutStep};
+use blixard_node::time::{Duration, WallMs};
 
 use super::{BadMessage, number, same_variants, vm_name};
 use crate::v1;
@@ -16,6 +18,17 @@ use crate::v1;
 same_variants!(RestartPolicy, v1::RestartPolicy, "spec.restart", Always, OnFailure, Never);
 same_variants!(FailoverPolicy, v1::FailoverPolicy, "spec.failover", Move, Wait);
 same_variants!(Isolation, v1::Isolation, "spec.on_isolation", Run, Freeze, Stop);
+same_variants!(Health, v1::Health, "health", Healthy, Unhealthy);
+same_variants!(
+    RolloutStep,
+    v1::RolloutStep,
+    "rollout.step",
+    Waiting,
+    Restarting,
+    Verifying,
+    Failed,
+    Cancelled
+);
 same_variants!(Wanted, v1::Wanted, "wanted", Running, Stopped);
 same_variants!(
     Phase,
@@ -67,6 +80,9 @@ impl From<&VmSpec> for v1::VmSpec {
             priority: spec.scheduling.priority,
             spread: spec.scheduling.spread.clone(),
             anti_affinity: spec.scheduling.anti_affinity.clone(),
+            health: spec.health.as_ref().map(Into::into),
+            balloon_mib: spec.balloon_mib,
+            private_network: spec.private_network,
         }
     }
 }
@@ -156,6 +172,9 @@ impl TryFrom<v1::VmSpec> for VmSpec {
                 0 => None,
                 policy => Some(number::<v1::Isolation, _>("spec.on_isolation", policy)?),
             },
+            health: spec.health.map(Into::into),
+            balloon_mib: spec.balloon_mib,
+            private_network: spec.private_network,
             scheduling: Scheduling {
                 labels: spec.labels,
                 priority: spec.priority,
@@ -170,6 +189,10 @@ impl From<&VmView> for v1::Vm {
     fn from(vm: &VmView) -> Self {
         Self {
             id: vm.id.0,
+            health: vm.health.map_or(0, |health| v1::Health::from(health).into()),
+            address: vm.address.map(|address| address.to_string()),
+            rollout: vm.rollout.as_ref().map(Into::into),
+            paused: vm.paused,
             name: vm.name.as_str().to_owned(),
             spec: Some(vm.spec.as_ref().into()),
             generation: vm.generation.0,
@@ -197,12 +220,15 @@ impl TryFrom<v1::Vm> for VmView {
     type Error = BadMessage;
 
     fn try_from(vm: v1::Vm) -> Result<Self, BadMessage> {
-        let spec: VmSpec = vm.spec.ok_or(BadMessage::missing("spec"))?.try_into()?;
-        let secrets = spec.secrets.hidden();
+        let address = vm.address.map(|text| text.parse()).transpose();
         Ok(Self {
             id: VmId(vm.id),
             name: vm_name(vm.name)?,
-            spec: Arc::new(VmSpec { secrets, ..spec }),
+            spec: shown_spec(vm.spec.ok_or(BadMessage::missing("spec"))?)?,
+            health: (vm.health != 0).then(|| number::<v1::Health, _>("health", vm.health)).transpose()?,
+            address: address.map_err(|_| BadMessage::new("address", "is no IPv4 address"))?,
+            rollout: vm.rollout.map(TryInto::try_into).transpose()?,
+            paused: vm.paused,
             generation: Generation(vm.generation),
             wanted: number::<v1::Wanted, _>("wanted", vm.wanted)?,
             deleting: vm.deleting,
@@ -216,6 +242,55 @@ impl TryFrom<v1::Vm> for VmView {
             last_host: vm.last_host.map(NodeId),
             volumes_on: vm.volumes_on.map(NodeId),
             lacks: vm.lacks.into_iter().map(|lack| (NodeId(lack.node), lack.what)).collect(),
+        })
+    }
+}
+
+/// A spec in an answer, which has only the names of the secrets.
+fn shown_spec(spec: v1::VmSpec) -> Result<Arc<VmSpec>, BadMessage> {
+    let spec = VmSpec::try_from(spec)?;
+    Ok(Arc::new(VmSpec { secrets: spec.secrets.hidden(), ..spec }))
+}
+
+impl From<&HealthCheck> for v1::HealthCheck {
+    fn from(health: &HealthCheck) -> Self {
+        Self {
+            check: health.check.clone(),
+            boot_timeout_ms: Some(health.boot_timeout.as_millis()),
+            unhealthy_after_ms: Some(health.unhealthy_after.as_millis()),
+        }
+    }
+}
+
+impl From<v1::HealthCheck> for HealthCheck {
+    fn from(health: v1::HealthCheck) -> Self {
+        let (default, time) = (Self::new(health.check), |ms: u64| Duration(ms.saturating_mul(1_000_000)));
+        Self {
+            boot_timeout: health.boot_timeout_ms.map_or(default.boot_timeout, time),
+            unhealthy_after: health.unhealthy_after_ms.map_or(default.unhealthy_after, time),
+            ..default
+        }
+    }
+}
+
+impl From<&Rollout> for v1::Rollout {
+    fn from(Rollout { group, step, spec }: &Rollout) -> Self {
+        Self {
+            group: group.clone(),
+            step: v1::RolloutStep::from(*step).into(),
+            spec: spec.as_deref().map(Into::into),
+        }
+    }
+}
+
+impl TryFrom<v1::Rollout> for Rollout {
+    type Error = BadMessage;
+
+    fn try_from(v1::Rollout { group, step, spec }: v1::Rollout) -> Result<Self, BadMessage> {
+        Ok(Self {
+            group,
+            step: number::<v1::RolloutStep, _>("rollout.step", step)?,
+            spec: spec.map(shown_spec).transpose()?,
         })
     }
 }

@@ -57,8 +57,9 @@ fn needed(request: &Request) -> Rank {
             | Write::StopVm { .. }
             | Write::DeleteVm { .. }
             | Write::MoveVm { .. }
+            | Write::PauseVm { .. }
             | Write::ChooseVolumes { .. } => 2,
-            Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } => {
+            Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. } => {
                 if ["qemu", "cloud-hypervisor"].contains(&&*spec.hypervisor) { 2 } else { 3 }
             }
             Write::LogIn { .. } => 0,

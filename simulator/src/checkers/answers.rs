@@ -24,6 +24,7 @@ pub(super) fn check(
         (Ok(_), _) if writes::level(write) > state.level => return Err("needs a higher feature level".into()),
         (Err(error), _) if !writes::decides(error) => {}
         (Err(RequestError::InvalidSpec { .. }), Err(RequestError::InvalidSpec { .. })) => {}
+        (Err(RequestError::CannotUpdate { .. }), Err(RequestError::CannotUpdate { .. })) => {}
         (Err(error), Err(expected)) if error == expected => {}
         (Err(error), Ok(())) => return Err(format!("was refused without a reason: {error}")),
         (_, Err(expected)) => return Err(format!("did not get this error: {expected}")),

@@ -2,12 +2,14 @@
 //! where it should, and nothing runs without an assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use blixard_node::command::HostSpec;
-use blixard_node::hypervisor::Run;
-use blixard_node::ids::{NodeId, Revision};
+use blixard_node::hypervisor::{Guest, Run};
+use blixard_node::ids::{NodeId, Revision, VmId};
 use blixard_node::level::Level;
-use blixard_node::spec::{Phase, RestartPolicy, Wanted};
+use blixard_node::spec::{Health, Phase, RestartPolicy, Wanted};
+use blixard_node::state::hash::hash_of;
 use blixard_node::state::{State, Vm};
 
 use super::missing::Missing;
@@ -28,6 +30,10 @@ pub(crate) struct Up {
     pub(crate) assignments: Revision,
     /// The nodes in its member directory.
     pub(crate) knows: Vec<NodeId>,
+    /// The VMs as its daemon knows them.
+    pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
+    /// The VMs that are paused in its hypervisor.
+    pub(crate) halted: BTreeSet<VmId>,
 }
 
 /// A healed cluster with a leader.
@@ -168,8 +174,17 @@ impl Healed<'_> {
             _ if vm.receiver.is_some() => {
                 missing(format!("has not left host {id}: {}", phase(vm)), node, "send")
             }
-            Phase::Exited if is_current && vm.spec.restart != RestartPolicy::Always => None,
-            Phase::Running if is_alive && is_current => None,
+            Phase::Exited if is_current && (vm.spec.restart != RestartPolicy::Always || !should_run(vm)) => {
+                None
+            }
+            phase
+                if is_alive
+                    && is_current
+                    && phase == if vm.paused { Phase::Paused } else { Phase::Running } =>
+            {
+                let (problem, verb) = self.guest(vm, node)?;
+                missing(format!("{problem} on host {id}"), node, verb)
+            }
             Phase::Running if !is_alive => {
                 missing(format!("is listed as running on host {id}, but is not"), node, "start")
             }
@@ -177,6 +192,25 @@ impl Healed<'_> {
                 let verb = if is_alive { "report the start of" } else { "start" };
                 missing(format!("does not run on host {id} yet: {}", phase(vm)), node, verb)
             }
+        }
+    }
+
+    /// The problem of a VM that is alive, and the verb for the missing step.
+    fn guest(&self, vm: &Vm, node: NodeId) -> Option<(&'static str, &'static str)> {
+        let up = self.up.get(&node)?;
+        let is_current = |guest: &Arc<Guest>| {
+            guest.address == vm.address
+                && (vm.adjusted.is_none() || hash_of(&guest.spec) == hash_of(&vm.spec))
+        };
+        let is_checked = vm.spec.health.is_some() || vm.spec.scheduling.labels.contains_key("group");
+        if !up.guests.get(&vm.id).is_some_and(is_current) {
+            Some(("has an old spec or address", "update"))
+        } else if up.halted.contains(&vm.id) != vm.paused {
+            Some(if vm.paused { ("executes", "pause") } else { ("is halted", "resume") })
+        } else {
+            let is_due = is_checked && !vm.paused && self.state.level >= Level::GUESTS;
+            (vm.health != is_due.then_some(Health::Healthy))
+                .then_some(("has a wrong health", "report the health of"))
         }
     }
 

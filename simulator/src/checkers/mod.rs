@@ -4,6 +4,7 @@
 //! has changed. Only the first violation is kept.
 
 mod access;
+mod addresses;
 mod answers;
 mod applied;
 mod artifacts;
@@ -31,6 +32,7 @@ mod replay;
 mod replicas;
 mod requests;
 mod revisions;
+mod rollouts;
 mod secrets;
 mod single_run;
 mod transitions;
@@ -39,7 +41,7 @@ mod view;
 mod volumes;
 pub(crate) mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::access::Caller;
 use blixard_node::effects::Event;
@@ -72,6 +74,8 @@ const CONFIGURATIONS_MAX: usize = 1_000_000;
 #[derive(Debug)]
 pub struct Checkers {
     violation: Option<Violation>,
+    /// The VMs for which somebody has asked for a pause.
+    pub(crate) may_pause: BTreeSet<VmName>,
     election: election::ElectionSafety,
     log_matching: log_matching::LogMatching,
     applied: applied::StateHashes,
@@ -121,6 +125,7 @@ impl Checkers {
     pub fn new(kill_grace: Duration, lease_ttl: Duration) -> Self {
         Self {
             violation: None,
+            may_pause: BTreeSet::new(),
             election: election::ElectionSafety::default(),
             log_matching: log_matching::LogMatching::default(),
             applied: applied::StateHashes::default(),
@@ -332,7 +337,7 @@ impl Checkers {
         if let Some((vm, deletion)) = effect.deleted {
             self.volumes.deleted(vm, deletion);
         }
-        if let Some(vm) = effect.updated {
+        for vm in effect.updated {
             self.artifacts.updated(vm);
         }
         let Some(state) = self.replay.state() else { return Ok(()) };

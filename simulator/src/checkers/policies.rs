@@ -11,18 +11,18 @@ use blixard_node::ids::{NodeId, OpId, VmId};
 use blixard_node::input::Input;
 use blixard_node::level::Level;
 use blixard_node::spec::{Isolation, RestartPolicy};
-use blixard_node::state::hash::hash_of;
 use blixard_node::state::{State, Vm};
 use blixard_node::time::{Duration, Time};
 
 use super::Finding;
 use super::model::{host_of, is_pinned, should_run};
-use crate::backends::hypervisor::{Fact, Order, Truth};
+use crate::backends::hypervisor::{Fact, Order, Truth, build_hash};
 
 /// The shortest pause before a restart: a second on the fastest clock.
 const PAUSE_MIN: Duration = Duration::from_millis(600);
 /// The shortest time in which an agent gives up on a start: a minute on the fastest clock.
 const START_MAX: Duration = Duration::from_secs(40);
+const AGAINST_POLICY: &str = "was started again, against its restart policy";
 
 #[derive(Debug, Default)]
 pub(super) struct Policies {
@@ -38,6 +38,12 @@ struct Assigned {
     vm: Arc<Vm>,
     /// The VM should have run there all the time, under one generation.
     is_unchanged: bool,
+    /// No client has started the VM again, or changed its restart policy.
+    has_same_policy: bool,
+    /// The policy for isolation has changed, and the host may follow either one.
+    has_new_isolation: bool,
+    /// A health check has failed. The rule for health says whether that justifies a kill.
+    has_failed_check: bool,
     was_always_pinned: bool,
     is_pinned: bool,
     /// The cluster records exits.
@@ -77,8 +83,10 @@ impl Policies {
 
     /// Continues with `state`, because the entries before were not all seen.
     pub(super) fn resync(&mut self, state: &State) {
-        let unknown = |vm| Assigned {
+        let unknown = |vm: &Arc<Vm>| Assigned {
             is_unchanged: false,
+            has_same_policy: false,
+            has_new_isolation: vm.adjusted.is_some(),
             was_always_pinned: false,
             was_asked: true,
             ..Assigned::new(state, vm)
@@ -92,11 +100,21 @@ impl Policies {
             let has_arrived = self.assigned.get(&vm.id).is_some_and(|known| known.vm.receiver.is_some());
             let mut new = Assigned::new(state, vm);
             // The receiver of a live move has run the VM under other assignments.
-            (new.was_always_pinned, new.is_unchanged) = (new.is_pinned && !has_arrived, !has_arrived);
+            (new.was_always_pinned, new.is_unchanged) =
+                (new.is_pinned && !has_arrived, new.is_unchanged && !has_arrived);
+            new.has_same_policy = new.is_unchanged;
             self.assigned.insert(vm.id, new);
             return Ok(());
         };
-        let ends = known.vm.ended != vm.ended;
+        let is_adjusted = vm.adjusted.is_some_and(|(_, last)| last == vm.generation);
+        known.has_same_policy &= (is_adjusted || known.vm.generation == vm.generation)
+            && known.vm.spec.restart == vm.spec.restart
+            && vm.moves_to.is_none();
+        known.has_new_isolation |= known.vm.spec.on_isolation != vm.spec.on_isolation;
+        let ends = known.vm.ended != vm.ended
+            && should_run(&known.vm)
+            && vm.ended.is_some()
+            && (known.has_same_policy || vm.adjusted.is_none());
         known.is_unchanged &= known.vm.generation == vm.generation && vm.moves_to.is_none();
         (known.vm, known.is_pinned) = (vm.clone(), is_pinned(state, vm));
         if ends && vm.spec.restart == RestartPolicy::OnFailure && !self.powered_off.contains(&vm.id) {
@@ -139,6 +157,9 @@ impl Policies {
                     known.life = if result.is_ok() { Life::Running } else { Life::Unknown };
                 }
             }
+            Input::HealthChecked { run, result: Err(_) } => {
+                self.of(host, *run).into_iter().for_each(|known| known.has_failed_check = true);
+            }
             Input::HypervisorEvent { run, event: VmEvent::Exited { exit, .. } } => {
                 if *exit == Exit::PoweredOff {
                     self.powered_off.insert(run.vm);
@@ -167,7 +188,9 @@ impl Policies {
                 let problem = match self.of(*host, run) {
                     None => Some("executes under an epoch that is not its own"),
                     Some(known)
-                        if known.was_isolated && known.vm.spec.on_isolation == Some(Isolation::Stop) =>
+                        if known.was_isolated
+                            && !known.has_new_isolation
+                            && known.vm.spec.on_isolation == Some(Isolation::Stop) =>
                     {
                         Some("continued after the lease had ended, against its policy for isolation")
                     }
@@ -182,7 +205,7 @@ impl Policies {
                 (run, is_wrong.then_some("is pinned, but stopped executing when the lease ended"))
             }
             Fact::Boots { run, spec, is_built_from_spec } => {
-                let is_right = self.of(*host, run).is_none_or(|known| hash_of(&known.vm.spec) == spec);
+                let is_right = self.of(*host, run).is_none_or(|known| build_hash(&known.vm.spec) == spec);
                 (
                     run,
                     (!is_right || !is_built_from_spec)
@@ -210,7 +233,10 @@ impl Assigned {
         let is_pinned = is_pinned(state, vm);
         Self {
             vm: vm.clone(),
-            is_unchanged: true,
+            is_unchanged: vm.moves_to.is_none(),
+            has_same_policy: true,
+            has_new_isolation: false,
+            has_failed_check: false,
             was_always_pinned: is_pinned,
             is_pinned,
             can_end: state.level >= Level::VM_ENDS,
@@ -223,7 +249,8 @@ impl Assigned {
 
     /// The problem with an order of the agent.
     fn ordered(&mut self, order: Order, at: Time) -> Option<&'static str> {
-        let must_stop = self.lost_lease && self.vm.spec.on_isolation == Some(Isolation::Stop);
+        let may_restart = self.has_new_isolation || self.vm.spec.on_isolation == Some(Isolation::Stop);
+        let must_stop = self.lost_lease && may_restart || self.has_failed_check;
         self.was_asked |= order == Order::Stop;
         if (order, self.life) == (Order::Kill, Life::Running) && !must_stop && !self.was_asked {
             self.life = Life::Unknown;
@@ -244,14 +271,14 @@ impl Assigned {
             (Order::Stop | Order::Kill, Life::Running | Life::Starting(_)) => self.life = Life::Unknown,
             _ => {}
         }
-        problem.filter(|_| self.is_unchanged)
+        problem.filter(|problem| self.is_unchanged || self.has_same_policy && *problem == AGAINST_POLICY)
     }
 
     fn wrong_restart(&self, exit: Exit, pause: Duration) -> Option<&'static str> {
         match (self.vm.spec.restart, exit) {
             (_, Exit::DeadlinePassed) => None,
             (RestartPolicy::Never, _) | (RestartPolicy::OnFailure, Exit::PoweredOff) if self.can_end => {
-                Some("was started again, against its restart policy")
+                Some(AGAINST_POLICY)
             }
             _ => (pause < PAUSE_MIN && !self.lost_lease).then_some("was started again without a pause"),
         }

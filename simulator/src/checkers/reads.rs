@@ -1,15 +1,18 @@
 //! Reads: every field of an answer is that of the state which the answer names.
 
+use std::sync::Arc;
+
 use blixard_node::access::Caller;
 use blixard_node::ids::NodeId;
 use blixard_node::request::{
-    ClusterView, MemberView, Read, Response, VmPage, VmView, VolumeUsage, VolumeView,
+    ClusterView, Destination, MemberView, Read, Response, VmPage, VmView, VolumeUsage, VolumeView,
 };
 use blixard_node::secrets::Secrets;
 use blixard_node::spec::{Labels, VmName, VmSpec};
 use blixard_node::state::{Host, State, Vm};
 
 use super::model::room::Room;
+use super::model::updates::{next_spec, step};
 use super::model::{home, host_of, keepers};
 
 /// The most hosts whose reasons an answer has.
@@ -42,24 +45,47 @@ pub(super) fn shows(state: &State, caller: Caller, read: &Read, response: &Respo
         (Read::Changes { max }, Response::Changes { changes, .. }) => {
             state.changes.iter().rev().take(*max as usize).eq(changes.iter().rev())
         }
+        (Read::Route(to), Response::Route { route, .. }) => {
+            let vm = state.vms.values().find(|vm| match to {
+                Destination::Name(name) => vm.name == *name,
+                Destination::Address(address) => vm.address == Some(*address),
+            });
+            let expected = vm.and_then(|vm| Some((vm.id, &vm.name, vm.address?, vm.assigned)));
+            route.as_ref().map(|route| (route.vm, &route.name, route.address, route.assigned)) == expected
+        }
+        // The workload has one value for each secret. A leader without the key cannot compare it.
+        (Read::ChangedSecrets { name, secrets }, Response::ChangedSecrets { names, .. }) => {
+            let has =
+                state.vms.get(name).is_some_and(|vm| !next_spec(vm).unwrap_or(&vm.spec).secrets.is_empty());
+            let may_differ = !has || state.keyring.newest > 1;
+            has && names.is_empty() || may_differ && secrets.names().eq(names)
+        }
         _ => false,
     }
 }
 
+fn shows_spec(spec: &Arc<VmSpec>, shown: &Arc<VmSpec>, hides_payload: bool) -> bool {
+    if !hides_payload && spec.secrets.is_empty() {
+        return shown == spec;
+    }
+    let mut spec = VmSpec::clone(spec);
+    if let Secrets::Sealed { key, sealed, .. } = &mut spec.secrets {
+        (*key, *sealed) = Default::default();
+    }
+    if hides_payload {
+        spec.payload.clear();
+    }
+    **shown == spec
+}
+
 fn shows_vm(vm: &Vm, view: &VmView, hides_payload: bool) -> bool {
-    let shows_spec = if hides_payload || !vm.spec.secrets.is_empty() {
-        let mut spec = VmSpec::clone(&vm.spec);
-        if let Secrets::Sealed { key, sealed, .. } = &mut spec.secrets {
-            (*key, *sealed) = Default::default();
-        }
-        if hides_payload {
-            spec.payload.clear();
-        }
-        *view.spec == spec
-    } else {
-        view.spec == vm.spec
-    };
-    shows_spec
+    let (rollout, shown_next) =
+        (view.rollout.as_ref(), view.rollout.as_ref().and_then(|it| it.spec.as_ref()));
+    shows_spec(&vm.spec, &view.spec, hides_payload)
+        && next_spec(vm)
+            .is_none_or(|next| shown_next.is_some_and(|shown| shows_spec(next, shown, hides_payload)))
+        && (view.health, view.address, view.paused, rollout.map(|it| it.step))
+            == (vm.health, vm.address, vm.paused, step(vm))
         && (view.id, view.generation, view.wanted, view.phase) == (vm.id, vm.generation, vm.wanted, vm.phase)
         && (&view.artifact, view.last_host, view.volumes_on) == (&vm.artifact, vm.last_host, vm.volumes_on)
 }

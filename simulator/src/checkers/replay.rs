@@ -141,8 +141,8 @@ pub(super) struct Effect {
     pub(super) lost: Option<NodeId>,
     /// A VM was deleted.
     pub(super) deleted: Option<(VmId, Deletion)>,
-    /// A VM got another spec.
-    pub(super) updated: Option<VmId>,
+    /// The VMs that got another spec while they had no host.
+    pub(super) updated: Vec<VmId>,
     /// The VMs that may have changed.
     pub(super) seen: Vec<Arc<Vm>>,
     /// The VMs that have disappeared.
@@ -184,9 +184,11 @@ impl Replay {
     fn apply(&mut self, revision: Revision, command: &Command, state_hash: u64) -> Result<Effect, Finding> {
         let is_complete = !self.has_gaps() && !self.began_late;
         let Some(state) = &mut self.state else { return Ok(Effect::default()) };
-        let names = names_in(state, command);
+        let mut names = names_in(state, command);
+        // Any entry can end the turn of one VM, and begin that of another.
+        names.extend(state.vms.values().filter(|vm| vm.rollout.is_some()).map(|vm| vm.name.clone()));
         let doomed = doomed(state, command);
-        let before = updating(state, command);
+        let before: Vec<_> = names.iter().filter_map(|name| state.vms.get(name)).cloned().collect();
         let seats = placement::seats(state, &names);
         let generations = |state: &State| -> Vec<_> {
             names.iter().map(|name| state.vms.get(name).map(|vm| (vm.id, vm.generation))).collect()
@@ -205,7 +207,10 @@ impl Replay {
         let earlier = transitions::before(state, &names);
         let applied = state.apply(revision, command);
         let changed = generations(state) != old;
-        let updated = before.filter(|before| updating(state, command) != Some(*before)).map(|(vm, _)| vm);
+        let is_updated = |old: &&Arc<Vm>| {
+            state.vm(&old.name).is_some_and(|vm| vm.assigned.is_none() && !Arc::ptr_eq(&vm.spec, &old.spec))
+        };
+        let updated = before.iter().filter(is_updated).map(|vm| vm.id).collect();
         let deleted = doomed.and_then(|vm| deletion(state, &vm, command));
         self.hash = state.hash();
         if self.hash != state_hash {
@@ -423,16 +428,6 @@ fn version_at(versions: &[Version], revision: Revision) -> Option<Facts> {
     versions.iter().rev().find(|version| version.revision <= revision)?.facts
 }
 
-/// The VM that a command may give another spec, with its generation.
-fn updating(state: &State, command: &Command) -> Option<(VmId, Generation)> {
-    match &command.action {
-        Action::Client { write: Write::UpdateVm { name, .. }, .. } => {
-            state.vms.get(name).map(|vm| (vm.id, vm.generation))
-        }
-        _ => None,
-    }
-}
-
 /// The VM that a command may delete, as it was before.
 fn doomed(state: &State, command: &Command) -> Option<Vm> {
     match &command.action {
@@ -476,6 +471,8 @@ fn names_in(state: &State, command: &Command) -> Vec<VmName> {
             | Write::UpdateVm { name, .. }
             | Write::DeleteVm { name, .. }
             | Write::MoveVm { name, .. }
+            | Write::ApplyVm { name, .. }
+            | Write::PauseVm { name, .. }
             | Write::ChooseVolumes { name, .. } => vec![name.clone()],
             Write::MarkHostLost { node } => on_host(node).unwrap_or_default(),
             Write::CordonHost { .. }

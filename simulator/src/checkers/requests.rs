@@ -170,7 +170,9 @@ fn wrong_backup(backup: &Snapshot, from: Revision, hashes: &StateHashes) -> Opti
 /// A write with only the names of its secrets. The leader seals their values.
 fn without_secrets(write: &Write) -> Write {
     let mut write = write.clone();
-    if let Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } = &mut write {
+    if let Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. } =
+        &mut write
+    {
         Arc::make_mut(spec).secrets = spec.secrets.hidden();
     }
     write

@@ -38,8 +38,10 @@ pub(super) fn take(truth: &Truth) -> Result<(), Finding> {
 }
 
 pub(super) fn applied(command: &Command, revision: Revision) -> Result<(), Finding> {
-    let Action::Client { write: Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. }, .. } =
-        &command.action
+    let Action::Client {
+        write: Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. },
+        ..
+    } = &command.action
     else {
         return Ok(());
     };

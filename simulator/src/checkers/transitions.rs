@@ -12,10 +12,11 @@ use blixard_node::request::Write;
 use blixard_node::spec::{Phase, RestartPolicy, VmName, Wanted};
 use blixard_node::state::hash::hash_of;
 use blixard_node::state::sessions::Answer;
-use blixard_node::state::{Host, State, Vm};
+use blixard_node::state::{Host, RolloutStep, State, Vm};
 
-use super::Finding;
+use super::model::updates::{next_spec, step};
 use super::model::{home, hosts_of, should_run};
+use super::{Finding, addresses, rollouts};
 use crate::workload::write_of;
 
 /// The part of a command that is about one VM.
@@ -26,6 +27,10 @@ enum Cause {
     Stop,
     Delete,
     Update,
+    Apply,
+    Pause,
+    /// The change of another VM of its group.
+    Rollout,
     Move,
     MoveLive,
     Choose,
@@ -137,6 +142,15 @@ pub(super) fn check(
             return Err(wrong(format!("created VM {name} in another way than it was asked to")));
         }
     }
+    let applied = if let Action::Client { write: Write::ApplyVm { name, .. }, .. } = &command.action {
+        Some(name)
+    } else {
+        None
+    };
+    for (old, new) in &changed {
+        old.iter().try_for_each(|old| rollouts::check(state, old, *new, applied))?;
+        new.iter().try_for_each(|new| addresses::check(state, *old, new))?;
+    }
     hosts(before, state, command, is_refused).map_err(|(node, why)| wrong(why).nodes([node]))?;
     uninformed(before, state, &changed).map_or(Ok(()), |node| {
         Err(wrong(format!("changed the assignments of host {}, which cannot notice it", node.0))
@@ -173,6 +187,8 @@ fn cause(command: &Command, vm: &Vm) -> Cause {
             Write::StopVm { name, .. } if *name == vm.name => Cause::Stop,
             Write::DeleteVm { name, .. } if *name == vm.name => Cause::Delete,
             Write::UpdateVm { name, .. } if *name == vm.name => Cause::Update,
+            Write::ApplyVm { name, .. } if *name == vm.name => Cause::Apply,
+            Write::PauseVm { name, .. } if *name == vm.name => Cause::Pause,
             Write::MoveVm { name, restart: false, live: true, .. } if *name == vm.name => Cause::MoveLive,
             Write::MoveVm { name, .. } if *name == vm.name => Cause::Move,
             Write::ChooseVolumes { name, .. } if *name == vm.name => Cause::Choose,
@@ -210,15 +226,22 @@ fn forgets_volumes(command: &Command, old: &Vm, new: Option<&Vm>) -> bool {
 /// The first change of a VM that the command does not allow.
 fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     use Cause as C;
-    let cause = cause(command, old);
-    if cause == C::Other {
-        return Some("it is not about this VM".into());
-    }
-    let by_client = [C::Start, C::Stop, C::Delete, C::Update, C::Move, C::MoveLive];
+    let cause = match cause(command, old) {
+        C::Other if old.rollout.is_some() => C::Rollout,
+        C::Other => return Some("it is not about this VM".into()),
+        cause => cause,
+    };
+    let adjusts = [C::Apply, C::Pause].contains(&cause);
+    // The checker of roll-outs looks at these two steps.
+    let rolls_out = next_spec(old) == Some(&new.spec) && new.assigned.is_none();
+    let restarts = step(new) == Some(RolloutStep::Restarting) && new.moves_to == new.last_host;
+    let ends = old.ended != new.ended && !adjusts;
+    let by_client = [C::Start, C::Stop, C::Delete, C::Update, C::Apply, C::Pause, C::Move, C::MoveLive];
     let (was_on, is_on) = (old.assigned.map(|(node, _)| node), new.assigned.map(|(node, _)| node));
     let starts = new.assigned.is_some() && new.assigned != old.assigned;
-    let rules: [(&str, bool, &[Cause]); 18] = [
-        ("its spec", old.spec != new.spec, &[C::Update]),
+    let rules: [(&str, bool, &[Cause]); 19] = [
+        ("its spec", old.spec != new.spec && !rolls_out, &[C::Update, C::Apply]),
+        ("it is to pause", !old.paused && new.paused, &[C::Pause]),
         ("its generation", old.generation != new.generation, &by_client),
         ("it is to run", old.wanted != new.wanted && new.wanted == Wanted::Running, &[C::Start]),
         ("it is to stop", old.wanted != new.wanted && new.wanted == Wanted::Stopped, &[C::Stop, C::Delete]),
@@ -234,14 +257,22 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
         ("it is on its host under another epoch", starts && was_on == is_on, &[C::Assign]),
         ("its epoch", old.epoch != new.epoch, &[C::Start, C::Assign, C::MoveLive]),
         ("it gets an artifact", old.artifact.is_none() && new.artifact.is_some(), &[C::Report]),
-        ("it loses its artifact", old.artifact.is_some() && new.artifact.is_none(), &[C::Update]),
-        ("it ends for good", old.ended != new.ended, &[C::Report, C::Level]),
+        (
+            "it loses its artifact",
+            old.artifact.is_some() && new.artifact.is_none() && !rolls_out,
+            &[C::Update, C::Apply],
+        ),
+        ("it ends for good", ends, &[C::Report, C::Level]),
         (
             "it uses other volumes",
             old.volumes_on != new.volumes_on,
             &[C::Start, C::Assign, C::Report, C::Choose, C::Volumes],
         ),
-        ("it moves", new.moves_to.is_some() && old.moves_to != new.moves_to, &[C::Move, C::MakeRoom]),
+        (
+            "it moves",
+            new.moves_to.is_some() && old.moves_to != new.moves_to && !restarts,
+            &[C::Move, C::MakeRoom],
+        ),
         ("it moves while it runs", new.receiver.is_some() && old.receiver != new.receiver, &[C::MoveLive]),
         (
             "it runs or has exited",
@@ -258,7 +289,8 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
         _ => false,
     };
     let wrong = [
-        (old.ended != new.ended && lacks_report(Phase::Exited), "its newest generation has not exited"),
+        (adjusts && should_run(old) != should_run(new), "it starts or ends"),
+        (ends && lacks_report(Phase::Exited), "its newest generation has not exited"),
         (
             is_on.is_none() && was_on.is_some() && lacks_report(Phase::Stopped),
             "its newest generation has not stopped",
@@ -267,9 +299,13 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
             old.artifact.is_some() && new.artifact.is_some() && old.artifact != new.artifact,
             "another artifact",
         ),
-        (old.spec != new.spec && new.artifact.is_some(), "it keeps the artifact of its old spec"),
         (
-            (&old.spec, old.wanted) != (&new.spec, new.wanted) && old.generation == new.generation,
+            old.spec != new.spec && new.artifact.is_some() && is_on.is_none(),
+            "it keeps the artifact of its old spec",
+        ),
+        (
+            (old.spec != new.spec && !rolls_out || old.wanted != new.wanted)
+                && old.generation == new.generation,
             "its generation stays",
         ),
         (cause == C::Start && should_run(old), "it should run already"),
@@ -282,7 +318,8 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
         (new.observed_generation < old.observed_generation, "it was seen at an older generation"),
         (new.observed_generation > new.generation, "it was seen at a generation that it does not have"),
         (
-            new.ended != old.ended && new.spec.restart == RestartPolicy::Always,
+            // The VM may have exited before its host knew of a new policy.
+            ends && new.spec.restart == RestartPolicy::Always && new.adjusted.is_none(),
             "its restart policy never ends it",
         ),
         (!new.hosts.is_superset(&old.hosts), "a host that may have its data is forgotten"),

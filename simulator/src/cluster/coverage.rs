@@ -11,7 +11,7 @@ use crate::trace::words::{MESSAGES, OPERATIONS};
 use crate::workload::kind_of;
 
 /// The codes of the errors that a simulated client can get.
-const ERRORS: [&str; 24] = [
+const ERRORS: [&str; 25] = [
     "BLX-VM-001",
     "BLX-VM-002",
     "BLX-VM-003",
@@ -21,6 +21,7 @@ const ERRORS: [&str; 24] = [
     "BLX-VM-007",
     "BLX-VM-008",
     "BLX-VM-009",
+    "BLX-VM-014",
     "BLX-HOST-001",
     "BLX-HOST-002",
     "BLX-HOST-003",
@@ -71,8 +72,10 @@ impl Coverage {
     pub(super) fn request(&mut self, request: &Request) {
         self.items.insert(("request", kind_of(request)));
         self.add("flag", &flags(request));
-        if let Request::Write { write: Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. }, .. } =
-            request
+        if let Request::Write {
+            write: Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. },
+            ..
+        } = request
         {
             self.add("spec", &fields(spec));
         }
@@ -110,7 +113,7 @@ fn flags(request: &Request) -> [(&'static str, bool); 7] {
 }
 
 /// The patterns name all fields, so that a new one does not compile without a line here.
-fn fields(spec: &VmSpec) -> [(&'static str, bool); 25] {
+fn fields(spec: &VmSpec) -> [(&'static str, bool); 29] {
     let VmSpec {
         resources,
         requires,
@@ -123,6 +126,9 @@ fn fields(spec: &VmSpec) -> [(&'static str, bool); 25] {
         secrets,
         on_isolation,
         scheduling,
+        health,
+        balloon_mib,
+        private_network,
     } = spec;
     let Scheduling { labels, priority, spread, anti_affinity } = scheduling;
     [
@@ -151,6 +157,10 @@ fn fields(spec: &VmSpec) -> [(&'static str, bool); 25] {
         ("highest priority", priority == Scheduling::PRIORITIES.end()),
         ("spread", !spread.is_empty()),
         ("anti_affinity", !anti_affinity.is_empty()),
+        ("group", labels.contains_key(VmSpec::GROUP)),
+        ("health check", health.is_some()),
+        ("balloon", balloon_mib.is_some()),
+        ("private network", *private_network),
     ]
 }
 

@@ -122,6 +122,10 @@ impl Simulation<'_, Cluster> {
                 self.send_odd_requests(&mut rng.effect);
                 return Some((0, None));
             }
+            K::Deploy => {
+                self.deploy(&mut rng.effect);
+                return Some((0, None));
+            }
             K::Reconfigure => {
                 let host = self.target(fault, &mut rng.target).filter(|host| self.hosts[*host].is_up())?;
                 self.reconfigure(host, lasts, &mut rng.effect);

@@ -1,5 +1,6 @@
 //! Work on a host: an operator drains it, or starts it again with other settings.
 
+use blixard_node::input::Input;
 use blixard_node::request::Write;
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
@@ -35,8 +36,14 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    /// Restarts a daemon with another capacity, zone or address.
+    /// Restarts a daemon with another capacity, zone or address. Sometimes installs a hypervisor instead.
     pub(super) fn reconfigure(&mut self, number: usize, down_for: Duration, rng: &mut Rng) {
+        let host = &mut self.hosts[number];
+        if let Some(process) = host.process.as_mut().filter(|_| rng.ratio(1, 6)) {
+            host.own.offers.labels.insert("hypervisor.late".into(), "true".into());
+            process.push(Input::HypervisorFound { name: "late".into() });
+            return self.wake(number);
+        }
         // Two hosts with new addresses may need discovery to find each other.
         let has_moved = |other: usize| other != number && self.hosts[other].own.place != Place::of(other);
         // A directory of the oldest feature level has no incarnations, so a connection cannot correct it.

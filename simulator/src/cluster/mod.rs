@@ -3,6 +3,7 @@
 
 pub mod coverage;
 pub mod damaged_messages;
+mod deployments;
 mod discovery;
 mod disk_corruption;
 mod faults;
@@ -163,6 +164,8 @@ enum ClusterEvent {
     Hypervisor { host: u16 },
     /// The next look at the VMs that are down.
     Downtime,
+    /// The daemons check the health of their guests.
+    Health,
     /// The clients have work.
     Clients,
     /// The operator has work.
@@ -193,6 +196,7 @@ impl System for Cluster {
         sim.start_cluster();
         sim.plan_people();
         sim.check_downtime();
+        sim.check_health();
     }
 
     fn recover(sim: &mut Simulation<'_, Self>, end: u64) -> Ending {
@@ -219,6 +223,7 @@ impl System for Cluster {
             ClusterEvent::Discover { host, life } => sim.on_discover(host as usize, life),
             ClusterEvent::Hypervisor { host } => sim.on_hypervisor(host as usize),
             ClusterEvent::Downtime => sim.check_downtime(),
+            ClusterEvent::Health => sim.check_health(),
             ClusterEvent::Clients => sim.on_clients(),
             ClusterEvent::Operator => sim.on_operator(),
             ClusterEvent::People => sim.on_people(),

@@ -40,10 +40,17 @@ impl Simulation<'_, Cluster> {
             let id = RequestId { client, sequence, born };
             let request =
                 if rng.ratio(1, 5) { self.late_retry(rng) } else { Some(self.odd_request(id, rng)) };
-            if let (Some(request), Some(to)) = (request, rng.pick(&self.system.askable).copied()) {
-                self.system.odd_requests += 1;
-                self.ask(to, Ticket(TICKETS + self.system.odd_requests), 0, request);
+            if let Some(request) = request {
+                self.ask_anybody(request, rng);
             }
+        }
+    }
+
+    /// Sends a request once, to any node.
+    pub(super) fn ask_anybody(&mut self, request: Request, rng: &mut Rng) {
+        if let Some(to) = rng.pick(&self.system.askable).copied() {
+            self.system.odd_requests += 1;
+            self.ask(to, Ticket(TICKETS + self.system.odd_requests), 0, request);
         }
     }
 
@@ -146,7 +153,7 @@ impl Simulation<'_, Cluster> {
         let generation = rng.ratio(1, 4).then(|| Generation([0, 1, 2, u64::MAX][rng.below(4) as usize]));
         let mut spec = draw::spec(&self.scenario.workload, &name, rng);
         limits::stretch(Arc::make_mut(&mut spec), rng);
-        match rng.below(10) {
+        match rng.below(12) {
             0..=2 => Write::CreateVm { name, spec },
             3 => Write::UpdateVm { name, generation, spec },
             4 => {
@@ -156,6 +163,8 @@ impl Simulation<'_, Cluster> {
             }
             5 | 6 => Write::StartVm { name, generation },
             7 => Write::StopVm { name, generation },
+            8 => Write::ApplyVm { name, generation, spec },
+            9 => Write::PauseVm { name, generation, paused: false },
             _ => Write::DeleteVm { name, generation, keep_volumes: rng.ratio(1, 4) },
         }
     }
@@ -188,7 +197,7 @@ fn odd_name(rng: &mut Rng) -> VmName {
 
 fn change_one_field(write: &mut Write, rng: &mut Rng) {
     match write {
-        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } => {
+        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. } => {
             let secrets = spec.secrets.clone();
             limits::stretch(Arc::make_mut(spec), rng);
             // The cluster keeps nothing by which it could compare their values.
@@ -197,7 +206,9 @@ fn change_one_field(write: &mut Write, rng: &mut Rng) {
         Write::StartVm { generation, .. } | Write::StopVm { generation, .. } => {
             *generation = generation.xor(Some(Generation(1)));
         }
-        Write::DeleteVm { keep_volumes: flag, .. } | Write::CordonHost { cordoned: flag, .. } => {
+        Write::DeleteVm { keep_volumes: flag, .. }
+        | Write::CordonHost { cordoned: flag, .. }
+        | Write::PauseVm { paused: flag, .. } => {
             *flag ^= true;
         }
         Write::MoveVm { live, restart, .. } => *(if rng.ratio(1, 2) { live } else { restart }) ^= true,

@@ -352,9 +352,25 @@ impl Simulation<'_, Cluster> {
             };
             let assignments = process.node().assignments_revision();
             let knows = process.node().members().iter().map(|member| member.node).collect();
+            let guests = process.node().guests().map(|guest| (guest.run.vm, guest.clone())).collect();
+            let halted = host
+                .own
+                .hypervisor
+                .get()
+                .guests()
+                .filter(|(.., executes)| !executes)
+                .map(|(vm, ..)| vm)
+                .collect();
             up.insert(
                 host.node,
-                Up { level: host.own.level, offers: host.own.offers.clone(), assignments, knows },
+                Up {
+                    level: host.own.level,
+                    offers: host.own.offers.clone(),
+                    assignments,
+                    knows,
+                    guests,
+                    halted,
+                },
             );
         }
         let mut missing = self.system.checkers.missing(&replicas(self.nodes(core)), &up);

@@ -166,6 +166,8 @@ fn expected(write: &Write) -> u64 {
         | Write::StopVm { generation, .. }
         | Write::DeleteVm { generation, .. }
         | Write::MoveVm { generation, .. }
+        | Write::ApplyVm { generation, .. }
+        | Write::PauseVm { generation, .. }
         | Write::ChooseVolumes { generation, .. }
         | Write::UpdateVm { generation, .. } => generation.map_or(0, |generation| generation.0),
         Write::CreateVm { .. }

@@ -167,7 +167,7 @@ impl<S: System> Simulation<'_, S> {
                 S::apply_fault(self, fault, lasts, rng)
             }
             K::DiskLost | K::DiskError | K::DiskFull | K::DiskRot => S::apply_fault(self, fault, lasts, rng),
-            K::OddRequests | K::Reconfigure | K::Drain | K::PowerOff => {
+            K::Deploy | K::OddRequests | K::Reconfigure | K::Drain | K::PowerOff => {
                 S::apply_fault(self, fault, lasts, rng)
             }
             K::MemberAdd | K::MemberRemove | K::Cordon | K::TransferLeader | K::Upgrade => {

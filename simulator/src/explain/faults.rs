@@ -86,6 +86,7 @@ pub(super) fn words(trace: &TraceIndex<'_>, fault: &AppliedFault) -> String {
         "disk-error" => format!("the next operation of the disk of {hosts} was made to fail"),
         "disk-full" => format!("the disk of {hosts} was full for {lasts}"),
         "move-volumes" => "an operator moved or restarted a VM".into(),
+        "deploy" => "an operator changed running VMs".into(),
         "odd-requests" => "a client sent unusual requests".into(),
         "reconfigure" => format!("{hosts} restarted with other settings after {lasts}"),
         "drain" => format!("an operator drained {hosts} for {lasts}"),

@@ -103,6 +103,9 @@ words! {
         Drain = "drain",
         /// Cuts the power of a host. An operator tells the cluster that it is off, and then turns it on again.
         PowerOff = "power-off",
+        /// An operator changes a few running VMs with health checks: a roll-out, which may be broken, other
+        /// labels, policies or ports, or a pause.
+        Deploy = "deploy",
     }
 }
 
@@ -253,7 +256,7 @@ pub(super) fn keys_of(kind: FaultKind) -> &'static [&'static str] {
         K::ClockJump => &["among", "node", "by"],
         K::HostDead | K::MemberRemove => &["among", "node"],
         K::MemberAdd => &["node"],
-        K::Drift | K::TransferLeader | K::OddRequests => &[],
+        K::Drift | K::TransferLeader | K::OddRequests | K::Deploy => &[],
     }
 }
 

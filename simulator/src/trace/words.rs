@@ -126,6 +126,11 @@ pub const OPERATIONS: &[&str] = &[
     "choose-volumes",
     "move",
     "recovery-key",
+    "apply",
+    "pause",
+    "resume",
+    "route",
+    "changed-secrets",
 ];
 
 /// Kinds of requests.

@@ -131,6 +131,9 @@ pub(crate) fn spec(config: &Workload, name: &VmName, rng: &mut Rng) -> Arc<VmSpe
         secrets: if config.secrets.draw(rng) { secrets_of(name) } else { Secrets::default() },
         on_isolation: config.isolation.draw(rng).then(|| draw_isolation(may_move, rng)).flatten(),
         scheduling: draw_scheduling(config, rng),
+        health: None,
+        balloon_mib: None,
+        private_network: false,
     })
 }
 

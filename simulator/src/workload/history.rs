@@ -68,6 +68,8 @@ pub fn revision_of(reply: &Reply) -> Option<Revision> {
         | Response::Events { revision, .. }
         | Response::People { revision, .. }
         | Response::Volumes { revision, .. }
+        | Response::Route { revision, .. }
+        | Response::ChangedSecrets { revision, .. }
         | Response::Changes { revision, .. } => Some(*revision),
         Response::Cluster(view) => Some(view.revision),
         Response::Backup(snapshot) => Some(Revision(snapshot.index)),

@@ -2,7 +2,8 @@
 
 use blixard_node::rng::Rng;
 use blixard_node::secrets::Secrets;
-use blixard_node::spec::{Isolation, Labels, Port, Protocol, VmSpec};
+use blixard_node::spec::{HealthCheck, Isolation, Labels, Port, Protocol, VmSpec};
+use blixard_node::time::Duration;
 
 /// Sets one value of a spec. Large payloads and secrets are always too large, because hosts with slow links could
 /// not recover in time with them. `workload.payload_bytes_max` has the valid ones.
@@ -10,7 +11,7 @@ pub(crate) fn stretch(spec: &mut VmSpec, rng: &mut Rng) {
     let beyond = rng.below(2) as usize;
     let text = |len: usize| "x".repeat(len);
     let port = |host, guest| Port { host, guest, protocol: Protocol::Udp };
-    match rng.below(13) {
+    match rng.below(15) {
         0 => spec.resources.vcpus = [u32::MAX, 0][beyond],
         1 => spec.resources.memory_mib = [u64::MAX, 0][beyond],
         2 => spec.hypervisor = text(if rng.ratio(1, 2) { 253 + beyond } else { 1 - beyond }),
@@ -24,8 +25,27 @@ pub(crate) fn stretch(spec: &mut VmSpec, rng: &mut Rng) {
         10 if rng.ratio(1, 2) => spec.scheduling.spread = text(253 + beyond),
         10 => spec.scheduling.anti_affinity = text(253 + beyond),
         11 => spec.on_isolation = Some(Isolation::Run),
+        12 => {
+            spec.balloon_mib = Some(if rng.ratio(1, 2) {
+                1 - beyond as u64
+            } else {
+                spec.resources.memory_mib.saturating_add(beyond as u64)
+            })
+        }
+        13 => spec.health = Some(health(beyond, rng)),
         // No host has this hypervisor. The simulated one accepts only the usual secrets.
         _ => (spec.secrets, spec.hypervisor) = (secrets(beyond, rng), "none".into()),
+    }
+}
+
+fn health(beyond: usize, rng: &mut Rng) -> HealthCheck {
+    let (usual, ms) = (HealthCheck::new("ssh"), |times: [u64; 2]| Duration::from_millis(times[beyond]));
+    match rng.below(5) {
+        0 => HealthCheck::new(format!("tcp:{}", 65_535 + beyond)),
+        1 => HealthCheck::new(format!("http:///{}", "x".repeat(504 + beyond))),
+        2 => HealthCheck::new(["http://web", "http://web/\r\n"][beyond]),
+        3 => HealthCheck { boot_timeout: ms([86_400_000, 86_400_001]), ..usual },
+        _ => HealthCheck { unhealthy_after: ms([1_000, 999]), ..usual },
     }
 }
 

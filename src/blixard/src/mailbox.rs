@@ -7,6 +7,7 @@ use std::sync::Arc;
 use blixard_node::Node;
 use blixard_node::access::Caller;
 use blixard_node::error::RequestError;
+use blixard_node::hypervisor::Guest;
 use blixard_node::input::Input;
 use blixard_node::key::Credentials;
 use blixard_node::member::Member;
@@ -14,7 +15,7 @@ use blixard_node::message::Message;
 use blixard_node::request::{Reply, Request};
 use blixard_node::status::NodeStatus;
 use blixard_node::time::Time;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::hypervisor::Sink;
 use crate::metrics::Metrics;
@@ -73,6 +74,7 @@ pub(crate) struct Mailbox {
     pub(crate) hypervisor: mpsc::UnboundedReceiver<Input>,
     pub(crate) found: mpsc::Receiver<Vec<Member>>,
     pub(crate) retire: mpsc::Receiver<()>,
+    pub(crate) guests: watch::Sender<Vec<Arc<Guest>>>,
     pub(crate) metrics: Metrics,
 }
 
@@ -85,6 +87,7 @@ pub struct NodeHandle {
     hypervisor: mpsc::UnboundedSender<Input>,
     found: mpsc::Sender<Vec<Member>>,
     retire: mpsc::Sender<()>,
+    guests: watch::Receiver<Vec<Arc<Guest>>>,
     metrics: Metrics,
 }
 
@@ -96,6 +99,7 @@ impl NodeHandle {
         let (hypervisor, hypervisor_in) = mpsc::unbounded_channel();
         let (found, found_in) = mpsc::channel(1);
         let (retire, retire_in) = mpsc::channel(1);
+        let (guests_out, guests) = watch::channel(Vec::new());
         let metrics = Metrics::default();
         let mailbox = Mailbox {
             messages: messages_in,
@@ -104,9 +108,16 @@ impl NodeHandle {
             hypervisor: hypervisor_in,
             found: found_in,
             retire: retire_in,
+            guests: guests_out,
             metrics: metrics.clone(),
         };
-        (Self { messages, requests, looks, hypervisor, found, retire, metrics }, mailbox)
+        (Self { messages, requests, looks, hypervisor, found, retire, guests, metrics }, mailbox)
+    }
+
+    /// The [guests](Node::guests) of this host, as of the last turn.
+    #[must_use]
+    pub fn guests(&self) -> watch::Receiver<Vec<Arc<Guest>>> {
+        self.guests.clone()
     }
 
     /// The metrics of the daemon.

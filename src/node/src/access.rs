@@ -147,7 +147,7 @@ impl Person {
 }
 
 /// The hypervisors whose VMs cannot execute anything on a host. VMs of all others need an admin.
-const SEPARATED: [&str; 2] = ["cloud-hypervisor", "qemu"];
+pub(crate) const SEPARATED: [&str; 2] = ["cloud-hypervisor", "qemu"];
 
 impl Request {
     /// The role that the request needs.
@@ -171,7 +171,9 @@ impl Read {
             | Self::ClusterStatus
             | Self::People
             | Self::Changes { .. }
+            | Self::Route(_)
             | Self::Caller => UserRole::Viewer,
+            Self::ChangedSecrets { .. } => UserRole::Operator,
         }
     }
 }
@@ -179,7 +181,7 @@ impl Read {
 impl Write {
     fn needs(&self) -> UserRole {
         match self {
-            Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } => {
+            Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } | Self::ApplyVm { spec, .. } => {
                 if SEPARATED.contains(&spec.hypervisor.as_str()) {
                     UserRole::Operator
                 } else {
@@ -190,6 +192,7 @@ impl Write {
             | Self::StopVm { .. }
             | Self::DeleteVm { .. }
             | Self::MoveVm { .. }
+            | Self::PauseVm { .. }
             | Self::ChooseVolumes { .. } => UserRole::Operator,
             Self::CordonHost { .. }
             | Self::RemoveHost { .. }

@@ -27,6 +27,8 @@ pub enum RequestError {
     /// The VM shall run, or its host has not confirmed yet that it has stopped.
     #[error("VM \"{name}\" is not stopped. Run \"blixard vm stop {name}\" first.")]
     VmNotStopped { name: VmName },
+    #[error("VM \"{name}\" cannot be updated now: {reason}")]
+    CannotUpdate { name: VmName, reason: String },
     #[error("no host can take VM {name}: {}", rejections(.hosts))]
     NoHostFits {
         name: VmName,
@@ -160,6 +162,7 @@ impl RequestError {
             Self::TooManyVms { .. } => "BLX-VM-007",
             Self::VmNotStopped { .. } => "BLX-VM-008",
             Self::StateFull { .. } => "BLX-VM-009",
+            Self::CannotUpdate { .. } => "BLX-VM-014",
             Self::HostNotFound { .. } => "BLX-HOST-001",
             Self::HostBusy { .. } => "BLX-HOST-002",
             Self::LastHost { .. } => "BLX-HOST-003",
@@ -252,6 +255,12 @@ mod tests {
             (RequestError::InvalidSpec { reason: reason.clone() }, "BLX-VM-006", false, true),
             (RequestError::TooManyVms { max: 1 }, "BLX-VM-007", false, true),
             (RequestError::VmNotStopped { name: name.clone() }, "BLX-VM-008", false, true),
+            (
+                RequestError::CannotUpdate { name: name.clone(), reason: reason.clone() },
+                "BLX-VM-014",
+                false,
+                true,
+            ),
             (RequestError::StateFull { name, max: 1 }, "BLX-VM-009", false, true),
             (RequestError::HostNotFound { node }, "BLX-HOST-001", false, true),
             (RequestError::HostBusy { node, vms: 1 }, "BLX-HOST-002", false, true),

@@ -4,10 +4,11 @@
 //! completion can be late, repeated or lost. The backend freezes each VM at its deadline, without the
 //! agent, so that no VM executes without a lease. It kills a VM that it cannot freeze.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::ids::{Epoch, Generation, NodeId, VmId};
-use crate::spec::{Phase, VmName, VmSpec};
+use crate::spec::{Health, Phase, VmName, VmSpec};
 use crate::time::{Duration, Time};
 
 /// A VM under one assignment to a host.
@@ -15,6 +16,18 @@ use crate::time::{Duration, Time};
 pub struct Run {
     pub vm: VmId,
     pub epoch: Epoch,
+}
+
+/// A run on this host, with its newest spec. The daemon checks its health, connects it to the private
+/// network, and follows changes of its ports and its balloon.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Guest {
+    pub run: Run,
+    pub name: VmName,
+    /// With the values of its secrets.
+    pub spec: Arc<VmSpec>,
+    /// The address in the private network.
+    pub address: Option<Ipv4Addr>,
 }
 
 /// The deadline of a VM that may run without a lease.
@@ -207,4 +220,6 @@ pub struct VmReport {
     pub restarts: u32,
     /// The artifact that this host has built.
     pub artifact: Option<String>,
+    /// Only for a running VM.
+    pub health: Option<Health>,
 }

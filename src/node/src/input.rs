@@ -21,6 +21,10 @@ pub enum Input {
     HypervisorDone { op: OpId, result: Result<Done, HypervisorError> },
     /// A change of a run that no operation asked for.
     HypervisorEvent { run: Run, event: VmEvent },
+    /// The result of a health check of a [`Guest`](crate::hypervisor::Guest). The daemon repeats each check.
+    HealthChecked { run: Run, result: Result<(), String> },
+    /// A backend that the host can run now, although it could not at the start.
+    HypervisorFound { name: String },
     /// A measurement of the host's disks. The daemon sends one every few seconds.
     DisksMeasured(Disks),
     /// Members that discovery has found. Only a node that has not joined a cluster yet uses them:

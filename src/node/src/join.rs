@@ -12,6 +12,7 @@ use crate::member::{self, Member};
 use crate::message::Body;
 use crate::probes::Probe;
 use crate::state::State;
+use crate::state::scheduler::backend_label;
 use crate::time::{Duration, Time};
 
 /// The time between two requests to join.
@@ -147,6 +148,16 @@ impl Join {
         if let Some(leader) = leader.filter(|_| is_due) {
             self.repeat_after = Duration(2 * ctx.now.boot.since(self.retry_at).0);
             announce(leader, ctx);
+        }
+    }
+
+    /// Adds a backend to the host's labels, and begins the repetitions anew.
+    pub(crate) fn offer(&mut self, backend: &str, ctx: &mut Context<'_>) {
+        let mut host = ctx.me.config.host.clone();
+        let is_new = host.labels.insert(backend_label(backend), "true".into()).is_none();
+        if is_new && host.clone().announcing(ctx.level()).low_on_space(true).validate().is_ok() {
+            ctx.me.config.host = host;
+            (self.retry_at, self.repeat_after) = (ctx.now.boot, RETRY_AFTER);
         }
     }
 

@@ -14,6 +14,7 @@
 //! | 4 | pinned VMs: they run on without a lease; leases that become shorter; VMs stay with their volumes; VMs can be moved by hand; starts wait for room; priorities and groups of VMs |
 //! | 5 | VMs move while they run |
 //! | 6 | a VM that moves while it runs keeps others of its group away from its next host, too; no volumes move to a host that leaves |
+//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network |
 //!
 //! A host announces its level with a label. Versions of level 1 store and forward labels that they
 //! do not know, so all replicas have the same state.
@@ -32,7 +33,9 @@ pub struct Level(pub u32);
 impl Level {
     pub const FIRST: Self = Self(1);
     /// The level of this version.
-    pub const NEWEST: Self = Self(6);
+    pub const NEWEST: Self = Self(7);
+    /// The first level with health checks, roll-outs, pauses on request, balloons and the private network.
+    pub const GUESTS: Self = Self(7);
     /// The first level with [`Action::RaiseLevel`].
     pub const RAISED: Self = Self(2);
     /// The first level that stores the reason of a cordon.
@@ -140,6 +143,10 @@ impl Write {
             Self::ChooseVolumes { .. } => Level::VOLUMES,
             Self::MoveVm { live: true, .. } => Level::LIVE_MOVES,
             Self::MoveVm { .. } => Level::MOVES,
+            Self::ApplyVm { .. } | Self::PauseVm { .. } => Level::GUESTS,
+            Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } if spec.has_guest_options() => {
+                Level::GUESTS
+            }
             Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } if spec.on_isolation.is_some() => {
                 Level::PINNED
             }
@@ -160,6 +167,11 @@ impl Write {
             Self::CordonHost { .. } => "a reason for a cordon",
             Self::Grant { .. } | Self::Revoke { .. } | Self::LogIn { .. } => "access for people",
             Self::MarkHostLost { .. } => "a host that is marked lost by hand",
+            Self::ApplyVm { .. } => "an update of a VM that may run",
+            Self::PauseVm { .. } => "pausing a VM",
+            Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } if spec.has_guest_options() => {
+                "a VM with a health check, a balloon or the private network"
+            }
             Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } if spec.on_isolation.is_some() => {
                 "on_isolation"
             }
@@ -188,6 +200,7 @@ impl Request {
             Self::Write { write, .. } => write.level(),
             Self::Read { read: Read::People | Read::Changes { .. } | Read::Caller, .. } => Level::PEOPLE,
             Self::Read { read: Read::Volumes { .. }, .. } => Level::VOLUMES,
+            Self::Read { read: Read::Route(_) | Read::ChangedSecrets { .. }, .. } => Level::GUESTS,
             _ => Level::FIRST,
         }
     }

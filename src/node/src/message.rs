@@ -3,6 +3,7 @@
 //! The network may lose, delay, repeat and reorder messages. The sender may have lost leadership,
 //! or its membership, since. Each receiver checks what it needs for that: terms, nonces, revisions.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -239,4 +240,10 @@ pub struct Assignment {
     pub sends_to: Option<(NodeId, Epoch)>,
     /// The VM comes from another host, where it still runs. It must not execute here yet.
     pub receives: bool,
+    /// A client has asked for a pause.
+    pub paused: bool,
+    /// The address in the private network.
+    pub address: Option<Ipv4Addr>,
+    /// No generation after this one was an order to start. A VM that has exited for good since stays so.
+    pub continues: Option<Generation>,
 }

@@ -2,6 +2,8 @@
 
 mod senders;
 
+use std::sync::Arc;
+
 use crate::access::Caller;
 use crate::agent::Agent;
 use crate::command::HostSpec;
@@ -12,6 +14,7 @@ use crate::effects::{Effects, Event};
 use crate::error::RequestError;
 use crate::figures::Figures;
 use crate::forwards::Forwards;
+use crate::hypervisor::Guest;
 use crate::ids::{ClusterId, Incarnation, NodeId, Revision, Ticket};
 use crate::input::Input;
 use crate::join::Join;
@@ -169,6 +172,11 @@ impl Node {
         self.agent.assignments_revision()
     }
 
+    /// The runs that may be alive on this host, as far as a leader has assigned them to this process.
+    pub fn guests(&self) -> impl Iterator<Item = &Arc<Guest>> {
+        self.agent.guests()
+    }
+
     /// The rare situations that the node has reached.
     #[must_use]
     pub fn probes(&self) -> Probes {
@@ -234,6 +242,8 @@ impl Node {
             Input::Request { ticket, caller, request } => self.request(ticket, caller, *request, out),
             Input::HypervisorDone { op, result } => self.agent.completed(op, result, ctx),
             Input::HypervisorEvent { run, event } => self.agent.happened(run, &event, ctx),
+            Input::HealthChecked { run, result } => self.agent.health_checked(run, result, ctx),
+            Input::HypervisorFound { name } => self.join.offer(&name, ctx),
             Input::DisksMeasured(disks) => self.agent.disks_measured(disks, ctx),
             Input::Discovered { members } if !self.join.is_member(ctx.me) => {
                 self.join.add_discovered(members, ctx);

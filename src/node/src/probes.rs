@@ -249,6 +249,9 @@ probes! {
     SpaceUpdated = "disk-space-updated-by-heartbeat",
     /// A host that has left its cluster ended all VMs before it joined another one.
     OldRunsEnded = "runs-of-another-cluster-ended",
+    /// The health check of a VM has failed for too long.
+    VmUnhealthy = "vm-unhealthy",
+    PausedOnRequest = "vm-paused-on-request",
 }
 
 /// How often a node has reached each probe.

@@ -1,5 +1,6 @@
 //! Requests of clients, and their answers.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::access::{PersonName, UserRole};
@@ -7,9 +8,9 @@ use crate::error::RequestError;
 use crate::ids::{ClusterId, Epoch, Generation, Incarnation, NodeId, RequestId, Revision, VmId};
 use crate::key::Key;
 use crate::level::Level;
-use crate::secrets::is_usable;
-use crate::spec::{Labels, Phase, Resources, VmName, VmSpec, Wanted};
-use crate::state::Change;
+use crate::secrets::{Secrets, is_usable};
+use crate::spec::{Health, Labels, Phase, Resources, VmName, VmSpec, Wanted};
+use crate::state::{Change, Rollout};
 use crate::stored::Snapshot;
 use crate::time::{Duration, WallMs};
 
@@ -70,6 +71,20 @@ pub enum Write {
         name: VmName,
         generation: Option<Generation>,
         spec: Arc<VmSpec>,
+    },
+    /// Replaces the spec of a VM that may be running. If that needs a restart, a [`Rollout`] begins.
+    ///
+    /// A secret with an empty value keeps its current one.
+    ApplyVm {
+        name: VmName,
+        generation: Option<Generation>,
+        spec: Arc<VmSpec>,
+    },
+    /// Pauses a running VM, or lets it continue. A pause ends when the VM leaves its host.
+    PauseVm {
+        name: VmName,
+        generation: Option<Generation>,
+        paused: bool,
     },
     /// Keeps new VMs off a host, or allows them again.
     CordonHost {
@@ -138,7 +153,9 @@ impl Write {
     /// A sentence with the value and its limit.
     pub fn validate(&self) -> Result<(), String> {
         match self {
-            Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } => spec.validate(),
+            Self::CreateVm { spec, .. } | Self::UpdateVm { spec, .. } | Self::ApplyVm { spec, .. } => {
+                spec.validate()
+            }
             Self::CordonHost { reason, .. } if reason.len() > Self::REASON_LEN_MAX => {
                 let (len, max) = (reason.len(), Self::REASON_LEN_MAX);
                 Err(format!("the reason has {len} bytes: at most {max} are kept"))
@@ -174,6 +191,30 @@ pub enum Read {
     },
     /// The name and the role of the caller.
     Caller,
+    /// The place of a VM in the private network.
+    Route(Destination),
+    /// The secrets of a VM that [`Write::ApplyVm`] with these would add, change or remove.
+    ChangedSecrets {
+        name: VmName,
+        secrets: Secrets,
+    },
+}
+
+/// A VM in the private network.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Destination {
+    Name(VmName),
+    Address(Ipv4Addr),
+}
+
+/// The place of a VM in the private network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub vm: VmId,
+    pub name: VmName,
+    pub address: Ipv4Addr,
+    /// The only host and epoch that may send and receive with the address.
+    pub assigned: Option<(NodeId, Epoch)>,
 }
 
 /// A part of the VM list. The default is the whole list.
@@ -251,6 +292,14 @@ pub enum Response {
         to: NodeId,
     },
     Backup(Box<Snapshot>),
+    Route {
+        revision: Revision,
+        route: Option<Route>,
+    },
+    ChangedSecrets {
+        revision: Revision,
+        names: Vec<String>,
+    },
 }
 
 /// The volumes of a VM on one host.
@@ -336,6 +385,13 @@ pub struct VmView {
     /// Reasons why up to [`RequestError::HOSTS_MAX`] other hosts cannot take the VM. Only in answers about a
     /// single VM.
     pub lacks: Vec<(NodeId, String)>,
+    /// None unless the VM runs and its host has decided.
+    pub health: Option<Health>,
+    /// The address in the private network.
+    pub address: Option<Ipv4Addr>,
+    pub rollout: Option<Rollout>,
+    /// A client has asked for a pause.
+    pub paused: bool,
 }
 
 /// The cluster as one member sees it.

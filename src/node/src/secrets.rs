@@ -75,6 +75,25 @@ impl Secrets {
     /// The largest total size of all values, in bytes.
     pub const VALUES_LEN_MAX: usize = 64 << 10;
 
+    /// The name of the secret from which a VM's SSH keys follow. Updates keep its first value.
+    pub const IDENTITY: &'static str = "blixard-identity";
+
+    /// The same secrets, with the `current` values for [`Secrets::IDENTITY`] and for empty ones.
+    pub(crate) fn keeping(&self, current: &Self) -> Self {
+        let (Self::Open(new), Self::Open(current)) = (self, current) else { return self.clone() };
+        let value = |(name, new): (&String, &Secret)| {
+            let kept = current.get(name).filter(|_| new.0.is_empty() || name == Self::IDENTITY);
+            (name.clone(), kept.unwrap_or(new).clone())
+        };
+        Self::Open(new.iter().map(value).collect())
+    }
+
+    /// The value of an open secret.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Secret> {
+        if let Self::Open(open) = self { open.get(name) } else { None }
+    }
+
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let (open, sealed) = match self {
             Self::Open(secrets) => (Some(secrets.keys()), None),

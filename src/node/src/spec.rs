@@ -1,12 +1,15 @@
 //! VM specs: what a client asks for.
 
+mod health;
 mod scheduling;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+pub use health::{Check, Health, HealthCheck};
 pub use scheduling::Scheduling;
 
 use crate::secrets::Secrets;
@@ -180,6 +183,11 @@ pub struct VmSpec {
     /// See [`VmSpec::isolation`].
     pub on_isolation: Option<Isolation>,
     pub scheduling: Scheduling,
+    pub health: Option<HealthCheck>,
+    /// The memory that the guest is asked to get by with, in MiB. The host still reserves all of `resources`.
+    pub balloon_mib: Option<u64>,
+    /// The VM has an address in the cluster's private network.
+    pub private_network: bool,
 }
 
 impl Hash for VmSpec {
@@ -193,6 +201,9 @@ impl Hash for VmSpec {
         }
         if self.scheduling != Scheduling::default() {
             self.scheduling.hash(state);
+        }
+        if self.has_guest_options() {
+            (&self.health, self.balloon_mib, self.private_network).hash(state);
         }
     }
 }
@@ -222,7 +233,15 @@ impl VmSpec {
             secrets: Secrets::default(),
             on_isolation: None,
             scheduling: Scheduling::default(),
+            health: None,
+            balloon_mib: None,
+            private_network: false,
         }
+    }
+
+    /// Whether the spec has a part that needs [`Level::GUESTS`](crate::level::Level::GUESTS).
+    pub(crate) fn has_guest_options(&self) -> bool {
+        self.health.is_some() || self.balloon_mib.is_some() || self.private_network
     }
 
     /// Whether the VM may start on another host while its own is lost.
@@ -272,6 +291,11 @@ impl VmSpec {
         if self.hypervisor.is_empty() || self.hypervisor.len() > Self::LABEL_LEN_MAX {
             return Err(format!("hypervisor {:?} is not the name of a backend", self.hypervisor));
         }
+        let memory = self.resources.memory_mib;
+        if let Some(balloon) = self.balloon_mib.filter(|balloon| !(1..=memory).contains(balloon)) {
+            return Err(format!("balloon is {balloon} MiB: use 1 MiB up to the VM's memory of {memory} MiB"));
+        }
+        self.health.iter().try_for_each(HealthCheck::validate)?;
         self.validate_ports()?;
         self.secrets.validate()?;
         self.scheduling.validate()?;
@@ -302,7 +326,8 @@ impl VmSpec {
     pub fn size(&self) -> u64 {
         let ports = self.ports.len() * ITEM_SIZE;
         let labels = size_of_labels(&self.requires) + self.scheduling.size();
-        (self.payload.len() + self.hypervisor.len() + labels + ports + self.secrets.size()) as u64
+        let check = self.health.as_ref().map_or(0, |health| health.check.len());
+        (self.payload.len() + self.hypervisor.len() + check + labels + ports + self.secrets.size()) as u64
     }
 
     /// The ports of the host that the VM needs.
@@ -360,7 +385,7 @@ pub enum Phase {
     Exited,
     /// The host is lost.
     Lost,
-    /// The host has paused the VM, because it fills the host's disk. It does not move to another host.
+    /// The VM is paused: on request, or because it fills the host's disk. It does not move to another host.
     Paused,
 }
 

@@ -108,6 +108,8 @@ impl Caller {
                     }
                     Read::VmEvents { .. }
                     | Read::Volumes { .. }
+                    | Read::Route(_)
+                    | Read::ChangedSecrets { .. }
                     | Read::People
                     | Read::Changes { .. }
                     | Read::Caller => {

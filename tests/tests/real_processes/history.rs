@@ -234,6 +234,10 @@ mod tests {
     fn shown(generation: u64) -> VmView {
         let spec: Arc<VmSpec> = Arc::new(spec("x"));
         VmView {
+            health: None,
+            address: None,
+            rollout: None,
+            paused: false,
             id: VmId(10),
             name: name(),
             spec,

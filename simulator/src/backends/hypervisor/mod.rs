@@ -19,6 +19,7 @@ use crate::engine::clock::SimClock;
 /// The speed and the faults of a hypervisor: the `[hypervisor]` table of a scenario.
 pub use crate::scenario::Hypervisor as HypervisorFaults;
 pub use host::{Parcel, SimHypervisor};
+pub(crate) use truth::build_hash;
 pub use truth::{Fact, Order, Truth};
 
 /// The hypervisor as a daemon's process sees it. The handle of a dead process does nothing.

@@ -2,8 +2,21 @@
 
 use blixard_node::hypervisor::{HypervisorRequest, Run};
 use blixard_node::ids::{NodeId, OpId};
-use blixard_node::spec::Resources;
+use blixard_node::spec::{Resources, VmSpec};
+use blixard_node::state::hash::hash_of;
 use blixard_node::time::Time;
+
+/// The hash of the parts of a spec that cannot change while the VM runs.
+pub(crate) fn build_hash(spec: &VmSpec) -> u64 {
+    hash_of(&(
+        spec.resources,
+        &spec.requires,
+        spec.local_volume,
+        &spec.payload,
+        &spec.secrets,
+        spec.private_network,
+    ))
+}
 
 /// A fact on `host` at true time `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -431,7 +431,10 @@ pub fn from_operation(operation: &Operation) -> Result<Option<(VmName, Timed<VmO
             Write::DeleteVm { name, generation, .. } => (name, VmCall::Delete, *generation),
             Write::UpdateVm { name, generation, .. } => (name, VmCall::Update, *generation),
             Write::MoveVm { name, generation, .. } => (name, VmCall::Move, *generation),
-            Write::CordonHost { .. }
+            // These go to VMs without a history. The checkers of answers and revisions cover them.
+            Write::ApplyVm { .. }
+            | Write::PauseVm { .. }
+            | Write::CordonHost { .. }
             | Write::RemoveHost { .. }
             | Write::MarkHostLost { .. }
             | Write::SetRecoveryKey { .. }

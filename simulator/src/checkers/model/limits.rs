@@ -2,7 +2,8 @@
 
 use blixard_node::request::Write;
 use blixard_node::secrets::Secrets;
-use blixard_node::spec::{FailoverPolicy, Isolation, Labels, VmSpec};
+use blixard_node::spec::{FailoverPolicy, HealthCheck, Isolation, Labels, VmSpec};
+use blixard_node::state::Vm;
 
 /// The bytes that each VM counts in the state, in addition to its spec.
 pub(in crate::checkers) const VM_BYTES: u64 = 1_024;
@@ -12,7 +13,9 @@ pub(in crate::checkers) const VM_BYTES_ON_HOST: u64 = 4_096;
 /// Whether all values of a write are within their limits.
 pub(in crate::checkers) fn allow(write: &Write) -> bool {
     match write {
-        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } => allow_spec(spec),
+        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. } => {
+            allow_spec(spec)
+        }
         Write::CordonHost { reason, .. } => reason.len() <= 256,
         _ => true,
     }
@@ -37,6 +40,24 @@ fn allow_spec(spec: &VmSpec) -> bool {
         && allow_labels(&scheduling.labels)
         && allow_labels(&spec.requires)
         && allow_secrets(&spec.secrets)
+        && spec.balloon_mib.is_none_or(|mib| 0 < mib && mib <= resources.memory_mib)
+        && spec.health.as_ref().is_none_or(allow_health)
+}
+
+fn allow_health(HealthCheck { check, boot_timeout, unhealthy_after }: &HealthCheck) -> bool {
+    let is_port = |port: &str| port.parse::<u32>().is_ok_and(|port| (1..=65_535).contains(&port));
+    (check == "ssh"
+        || check == "agent"
+        || check.strip_prefix("tcp:").is_some_and(is_port)
+        || check.starts_with("http://"))
+        && check.len() <= 512
+        && !check.contains(char::is_whitespace)
+        && [boot_timeout, unhealthy_after].iter().all(|time| (1_000..=86_400_000).contains(&time.as_millis()))
+}
+
+/// The bytes that a VM counts in the state, with the spec that it is about to get.
+pub(in crate::checkers) fn bytes_of(vm: &Vm) -> u64 {
+    VM_BYTES + size(&vm.spec) + super::updates::next_spec(vm).map_or(0, |spec| size(spec))
 }
 
 fn allow_labels(labels: &Labels) -> bool {
@@ -61,5 +82,6 @@ pub(in crate::checkers) fn size(spec: &VmSpec) -> u64 {
     let labels = spec.requires.iter().chain(&spec.scheduling.labels);
     let labels: usize = labels.map(|(key, value)| key.len() + value.len() + ITEM).sum();
     let texts = [&spec.payload, &spec.hypervisor, &spec.scheduling.spread, &spec.scheduling.anti_affinity];
-    (texts.map(String::len).iter().sum::<usize>() + labels + spec.ports.len() * ITEM) as u64
+    let check = spec.health.as_ref().map_or(0, |health| health.check.len());
+    (texts.map(String::len).iter().sum::<usize>() + check + labels + spec.ports.len() * ITEM) as u64
 }

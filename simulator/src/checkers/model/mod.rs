@@ -5,6 +5,7 @@
 
 pub(super) mod limits;
 pub(super) mod room;
+pub(super) mod updates;
 pub(super) mod writes;
 
 use blixard_node::ids::NodeId;
@@ -49,7 +50,11 @@ pub(super) fn stays(vm: &Vm) -> bool {
 
 /// Whether the VM runs on while its host has no lease.
 pub(super) fn is_pinned(state: &State, vm: &Vm) -> bool {
-    state.level >= Level::PINNED && stays(vm) && matches!(vm.spec.on_isolation, None | Some(Isolation::Run))
+    state.level >= Level::PINNED && runs_on(vm)
+}
+
+fn runs_on(vm: &Vm) -> bool {
+    stays(vm) && matches!(vm.spec.on_isolation, None | Some(Isolation::Run))
 }
 
 /// Whether the VM should run, and has no host or may leave a lost one.

@@ -1,12 +1,15 @@
 //! The answer to each write of a client, and its effect.
 
+use std::sync::Arc;
+
 use blixard_node::error::RequestError as Error;
 use blixard_node::ids::{Generation, NodeId};
 use blixard_node::level::Level;
 use blixard_node::request::Write;
-use blixard_node::spec::{VmName, VmSpec, Wanted};
+use blixard_node::spec::{Port, VmName, VmSpec, Wanted};
 use blixard_node::state::{State, Vm};
 
+use super::updates::{needs_restart, next_spec, others_at, step};
 use super::{home, host_of, is_lost, is_pinned, limits, should_run};
 
 /// The answer to a write in this state, apart from its placement, its session and the caller's role.
@@ -15,8 +18,11 @@ pub(in crate::checkers) fn answer(state: &State, write: &Write) -> Result<(), Er
     refuse_if(!limits::allow(write), invalid)?;
     match write {
         Write::CreateVm { name, spec } => create(state, name, spec),
-        Write::StartVm { name, generation } | Write::StopVm { name, generation } => {
-            not_deleted(state, name, *generation).map(drop)
+        Write::StartVm { name, generation }
+        | Write::StopVm { name, generation }
+        | Write::PauseVm { name, generation, .. } => not_deleted(state, name, *generation).map(drop),
+        Write::ApplyVm { name, generation, spec } => {
+            apply(state, not_deleted(state, name, *generation)?, spec)
         }
         Write::DeleteVm { name, generation, .. } => find(state, name, *generation).map(drop),
         Write::UpdateVm { name, generation, spec } => {
@@ -48,6 +54,12 @@ pub(in crate::checkers) fn answer(state: &State, write: &Write) -> Result<(), Er
 /// The first feature level that knows all parts of a write.
 pub(in crate::checkers) fn level(write: &Write) -> Level {
     Level(match write {
+        Write::ApplyVm { .. } | Write::PauseVm { .. } => 7,
+        Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. }
+            if spec.health.is_some() || spec.balloon_mib.is_some() || spec.private_network =>
+        {
+            7
+        }
         Write::MoveVm { live: true, .. } | Write::ChooseVolumes { generation: Some(_), .. } => 5,
         Write::MoveVm { .. } | Write::ChooseVolumes { .. } => 4,
         Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. }
@@ -79,6 +91,11 @@ pub(in crate::checkers) fn has_effect(state: &State, write: &Write) -> bool {
         Write::CreateVm { name, spec } | Write::UpdateVm { name, spec, .. } => {
             vm(name, &|vm| vm.spec == *spec)
         }
+        Write::ApplyVm { name, spec, .. } => vm(name, &|vm| next_spec(vm).unwrap_or(&vm.spec) == spec),
+        Write::PauseVm { name, paused, .. } => vm(name, &|vm| {
+            vm.paused == *paused
+                || !vm.paused && (!should_run(vm) || vm.assigned.is_none() || vm.moves_to.is_some())
+        }),
         Write::StartVm { name, .. } => vm(name, &should_run),
         Write::StopVm { name, .. } => vm(name, &|vm| vm.wanted == Wanted::Stopped && vm.moves_to.is_none()),
         Write::DeleteVm { name, keep_volumes, .. } => {
@@ -126,9 +143,43 @@ fn update(state: &State, vm: &Vm, spec: &VmSpec) -> Result<(), Error> {
     grow(state, &vm.name, limits::size(spec).saturating_sub(limits::size(&vm.spec)))
 }
 
+fn apply(state: &State, vm: &Vm, spec: &Arc<VmSpec>) -> Result<(), Error> {
+    use blixard_node::state::RolloutStep::{Cancelled, Failed, Restarting, Waiting};
+    refuse_if(vm.spec.local_volume && vm.last_host.is_some() && !spec.local_volume, invalid)?;
+    if next_spec(vm).unwrap_or(&vm.spec) == spec && !matches!(step(vm), Some(Failed | Cancelled)) {
+        return Ok(());
+    }
+    let restarts =
+        vm.assigned.is_some() && needs_restart(vm, spec) || matches!(step(vm), Some(Restarting | Failed));
+    refuse_if(restarts && vm.ended == Some(vm.generation), || not_stopped(vm))?;
+    let bytes = limits::VM_BYTES + limits::size(spec) + if restarts { limits::size(&vm.spec) } else { 0 };
+    grow(state, &vm.name, bytes.saturating_sub(limits::bytes_of(vm)))?;
+    let group = spec.scheduling.labels.get("group").map_or("", String::as_str);
+    let is_blocked = match step(vm) {
+        _ if !restarts => {
+            host_of(vm).is_some_and(|host| vm.receiver.is_some() || !fits_in_place(state, vm, spec, host))
+        }
+        None | Some(Waiting | Cancelled) => others_at(state, vm, group, &[Failed]).next().is_some(),
+        Some(_) => false,
+    };
+    refuse_if(is_blocked, || Error::CannotUpdate { name: vm.name.clone(), reason: String::new() })
+}
+
+fn fits_in_place(state: &State, vm: &Vm, spec: &VmSpec, host: NodeId) -> bool {
+    let is_there =
+        |other: &&Arc<Vm>| [other.assigned, other.receiver].iter().flatten().any(|(at, _)| *at == host);
+    let others =
+        || state.vms.values().filter(is_there).filter(|other| other.id != vm.id).map(|other| &*other.spec);
+    let is_wanted =
+        |port: &Port| spec.ports.iter().any(|own| (own.host, own.protocol) == (port.host, port.protocol));
+    let bytes: u64 = others().chain([spec]).map(|spec| limits::VM_BYTES_ON_HOST + limits::size(spec)).sum();
+    !others().flat_map(|other| &other.ports).any(is_wanted)
+        && (bytes <= state.settings.host_bytes_max || limits::size(spec) <= limits::size(&vm.spec))
+}
+
 /// A cluster can be above the limit, because earlier versions had none.
 fn grow(state: &State, name: &VmName, bytes: u64) -> Result<(), Error> {
-    let used: u64 = state.vms.values().map(|vm| limits::VM_BYTES + limits::size(&vm.spec)).sum();
+    let used: u64 = state.vms.values().map(|vm| limits::bytes_of(vm)).sum();
     let max = state.settings.specs_bytes_max;
     let is_full = state.level >= Level::STATE_LIMITS && bytes > 0 && used + bytes > max;
     refuse_if(is_full, || Error::StateFull { name: name.clone(), max })

@@ -56,7 +56,13 @@ impl Rule for DiskSpace {
             self.paused.clear();
         }
         for (_, order) in turn.orders {
+            let may_pause = |run| {
+                turn.node
+                    .guests()
+                    .any(|guest| guest.run == run && turn.cluster.may_pause.contains(&guest.name))
+            };
             match order {
+                Order::Pause { run } if may_pause(*run) && turn.unchanged(*run).is_none() => {}
                 Order::Pause { run } if !self.fills(turn, *run, volumes) => {
                     return turn.wrong_vm(
                         "disk-space",

@@ -5,6 +5,7 @@
 
 mod disk_space;
 mod elections;
+mod health;
 mod leader;
 mod orders;
 mod persistence;
@@ -55,7 +56,7 @@ trait Rule: std::fmt::Debug {
 #[derive(Debug)]
 pub(crate) struct TurnRules {
     config: NodeConfig,
-    rules: [Box<dyn Rule>; 9],
+    rules: [Box<dyn Rule>; 10],
     /// The time on the host's clock when the newest turn began.
     pub(crate) began: Time,
 }
@@ -65,6 +66,7 @@ impl TurnRules {
     pub(crate) fn new(config: NodeConfig, stored: &Stored) -> Self {
         let rules: [Box<dyn Rule>; _] = [
             Box::<disk_space::DiskSpace>::default(),
+            Box::<health::Health>::default(),
             Box::<leader::Leader>::default(),
             Box::<elections::Elections>::default(),
             Box::<orders::Orders>::default(),

@@ -50,7 +50,7 @@ fn wrong_figure(figures: &ClusterFigures, state: &State, leader: &Node) -> Optio
         .phases
         .iter()
         .all(|(phase, count)| vms().filter(|vm| vm.phase == *phase).count() as u64 == *count);
-    let bytes: u64 = vms().map(|vm| limits::VM_BYTES + limits::size(&vm.spec)).sum();
+    let bytes: u64 = vms().map(|vm| limits::bytes_of(vm)).sum();
     let checks = [
         (reads::shows_cluster(state, view), "list of hosts"),
         ((view.leader, view.term) == (Some(leader.id()), leader.consensus().term), "leader"),

@@ -1,13 +1,14 @@
 //! The `VmService` of the gRPC interface.
 
-use blixard_node::request::{Read, Response, VmPage};
+use blixard_node::request::{Consistency, Read, Response, VmPage};
+use blixard_node::secrets::Secrets;
 use blixard_proto::convert::{Change, consistency};
 use blixard_proto::error::bad_message;
 use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{
-    ChangeVmRequest, ChooseVolumesRequest, CreateVmRequest, DeleteVmRequest, EventsRequest, EventsResponse,
-    GetVmRequest, GetVmResponse, ListVmsRequest, ListVmsResponse, MoveVmRequest, UpdateVmRequest,
-    VolumesRequest, VolumesResponse, WriteResponse,
+    ChangeVmRequest, ChangedSecretsRequest, ChangedSecretsResponse, ChooseVolumesRequest, CreateVmRequest,
+    DeleteVmRequest, EventsRequest, EventsResponse, GetVmRequest, GetVmResponse, ListVmsRequest,
+    ListVmsResponse, MoveVmRequest, UpdateVmRequest, VolumesRequest, VolumesResponse, WriteResponse,
 };
 use tonic::{Request, Response as Answer, Status};
 
@@ -56,6 +57,39 @@ impl VmService for Services {
     async fn update(&self, request: Request<UpdateVmRequest>) -> Answered<WriteResponse> {
         let api = self.api(&request);
         api.write(Change::update(request.into_inner())).await.map(Answer::new)
+    }
+
+    async fn apply(&self, request: Request<UpdateVmRequest>) -> Answered<WriteResponse> {
+        let api = self.api(&request);
+        api.write(Change::apply(request.into_inner())).await.map(Answer::new)
+    }
+
+    async fn pause(&self, request: Request<ChangeVmRequest>) -> Answered<WriteResponse> {
+        let api = self.api(&request);
+        api.write(Change::pause(request.into_inner())).await.map(Answer::new)
+    }
+
+    async fn resume(&self, request: Request<ChangeVmRequest>) -> Answered<WriteResponse> {
+        let api = self.api(&request);
+        api.write(Change::resume(request.into_inner())).await.map(Answer::new)
+    }
+
+    async fn changed_secrets(
+        &self,
+        request: Request<ChangedSecretsRequest>,
+    ) -> Answered<ChangedSecretsResponse> {
+        let api = self.api(&request);
+        let ChangedSecretsRequest { name, secrets } = request.into_inner();
+        let secrets = Secrets::Open(secrets.into_iter().map(|(name, value)| (name, value.into())).collect());
+        match api
+            .read(Read::ChangedSecrets { name: vm_name(&name)?, secrets }, Consistency::Linearizable)
+            .await?
+        {
+            Response::ChangedSecrets { revision, names } => {
+                Ok(Answer::new(ChangedSecretsResponse { revision: revision.0, names }))
+            }
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Answered<EventsResponse> {

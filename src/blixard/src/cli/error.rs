@@ -150,6 +150,7 @@ fn exit_of(error: &RequestError) -> Exit {
         | RequestError::GenerationConflict { .. }
         | RequestError::VmDeleting { .. }
         | RequestError::VmNotStopped { .. }
+        | RequestError::CannotUpdate { .. }
         | RequestError::HostBusy { .. }
         | RequestError::LastHost { .. }
         | RequestError::HostNotLost { .. }

@@ -122,6 +122,8 @@ fn word(kind: ChangeKind) -> &'static str {
         ChangeKind::HostMarkedLost => "node-marked-lost",
         ChangeKind::VolumesChosen => "vm-volumes-chosen",
         ChangeKind::VmMoved => "vm-moved",
+        ChangeKind::VmPaused => "vm-paused",
+        ChangeKind::VmResumed => "vm-resumed",
         ChangeKind::RecoveryKeySet => "recovery-key-set",
     }
 }

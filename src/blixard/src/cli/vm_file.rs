@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use blixard_node::secrets::{Secret, Secrets};
 use blixard_node::spec::{
-    FailoverPolicy, Isolation, Port, Protocol, Resources, RestartPolicy, Scheduling, VmSpec,
+    FailoverPolicy, HealthCheck, Isolation, Port, Protocol, Resources, RestartPolicy, Scheduling, VmSpec,
 };
+use blixard_node::time::Duration;
 use blixard_toml::{File, FileError, unknown_value};
 use serde::Deserialize;
 
@@ -40,6 +41,10 @@ struct Keys {
     failover: Option<String>,
     on_isolation: Option<String>,
     local_volume: Option<bool>,
+    wait: Option<String>,
+    boot_timeout: Option<String>,
+    unhealthy_after: Option<String>,
+    balloon: Option<toml::Value>,
     #[serde(default)]
     labels: BTreeMap<String, String>,
     #[serde(default)]
@@ -111,10 +116,15 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
         return Err(file.error("local_volume", why));
     }
     let secrets = secrets(&file, &hypervisor, &keys.secrets, folder)?;
+    let health = health_check(&file, &keys)?;
+    let network = keys.qemu.as_ref().and_then(|table| table.get("network")?.as_str());
     let mut requires = keys.requires;
     requires.extend(pools(&hypervisor, &payload).map(|pool| (pools::label(&pool), "true".into())));
     let spec = VmSpec {
-        resources: Resources { vcpus, memory_mib: memory(&file, keys.memory.as_ref())? },
+        resources: Resources { vcpus, memory_mib: memory(&file, "memory", keys.memory.as_ref())? },
+        health,
+        balloon_mib: keys.balloon.as_ref().map(|size| memory(&file, "balloon", Some(size))).transpose()?,
+        private_network: hypervisor == "qemu" && network == Some("private"),
         requires,
         restart: choice(&file, "restart", keys.restart.as_deref(), &restart)?,
         failover: choice(&file, "failover", keys.failover.as_deref(), &failover)?,
@@ -154,14 +164,32 @@ pub fn read_module(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-fn memory(file: &File<'_>, value: Option<&toml::Value>) -> Result<u64, FileError> {
+fn health_check(file: &File<'_>, keys: &Keys) -> Result<Option<HealthCheck>, FileError> {
+    let time = |key: &str, text: Option<&str>| match text.map(humantime::parse_duration) {
+        None => Ok(None),
+        Some(_) if keys.wait.is_none() => {
+            Err(file.error(key, "needs a health check, such as wait = \"ssh\""))
+        }
+        Some(Ok(time)) => Ok(Some(Duration(time.as_nanos().try_into().unwrap_or(u64::MAX)))),
+        Some(Err(_)) => Err(file.error(key, "write a time such as \"30s\" or \"10m\"")),
+    };
+    let boot_timeout = time("boot_timeout", keys.boot_timeout.as_deref())?;
+    let unhealthy_after = time("unhealthy_after", keys.unhealthy_after.as_deref())?;
+    Ok(keys.wait.as_deref().map(HealthCheck::new).map(|default| HealthCheck {
+        boot_timeout: boot_timeout.unwrap_or(default.boot_timeout),
+        unhealthy_after: unhealthy_after.unwrap_or(default.unhealthy_after),
+        ..default
+    }))
+}
+
+fn memory(file: &File<'_>, key: &str, value: Option<&toml::Value>) -> Result<u64, FileError> {
     let mib = match value {
         Some(toml::Value::String(text)) => parse_memory(text),
         Some(value) => value.as_integer().and_then(|mib| mib.try_into().ok()),
         None => None,
     };
     mib.filter(|mib| *mib > 0).ok_or_else(|| {
-        file.error("memory", "write a size such as \"512MiB\" or \"2GiB\", or a whole number of MiB")
+        file.error(key, "write a size such as \"512MiB\" or \"2GiB\", or a whole number of MiB")
     })
 }
 

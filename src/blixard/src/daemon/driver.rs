@@ -154,6 +154,10 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
     /// Sends the answers of a turn and logs its events. Returns the result if the node has ended.
     fn release(&mut self) -> Option<Result<End, Fatal>> {
         self.rooms[0].clear();
+        let guests = || self.runtime.node().guests();
+        if !guests().eq(self.mailbox.guests.borrow().iter()) {
+            self.mailbox.guests.send_replace(guests().cloned().collect());
+        }
         for (ticket, reply) in self.runtime.take_replies() {
             if let Some(client) = self.waiting.remove(&ticket) {
                 // Fails if the client is gone.

@@ -5,6 +5,7 @@
 //! came with an acknowledgement. The hypervisor gets the end of the lease as the deadline of each
 //! VM. It kills the VM then, even if the agent has failed.
 
+mod health;
 mod live_moves;
 mod reconcile;
 mod space;
@@ -12,11 +13,12 @@ mod vm;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use crate::config::Settings;
 use crate::context::Context;
 use crate::effects::Event;
-use crate::hypervisor::{HypervisorRequest, NO_DEADLINE, Run, VmReport};
+use crate::hypervisor::{Guest, HypervisorRequest, NO_DEADLINE, Run, VmReport};
 use crate::ids::{Incarnation, NodeId, OpId, Revision, VmId};
 use crate::key::Key;
 use crate::level::Level;
@@ -138,6 +140,12 @@ impl Agent {
             listed: false,
             list_at: now,
         }
+    }
+
+    pub(crate) fn guests(&self) -> impl Iterator<Item = &Arc<Guest>> {
+        self.vms
+            .values()
+            .filter_map(|local| local.guest.as_ref().filter(|guest| local.run() == Some(guest.run)))
     }
 
     /// The member directory.
@@ -326,7 +334,7 @@ impl Agent {
                 Revision(0)
             },
             acknowledged: self.acknowledged,
-            reports: self.reports(ctx.me.cluster_level),
+            reports: self.reports(ctx.me.cluster_level, now),
             urgent: std::mem::take(&mut self.urgent),
             level: ctx.me.config.feature_level,
             is_low_on_space: self.space.is_low,
@@ -339,11 +347,14 @@ impl Agent {
     ///
     /// There are none before the hypervisor's first list. A run of an earlier process may be alive,
     /// and if the agent reported the VM as stopped, the leader could start it on another host.
-    fn reports(&self, cluster: Option<Level>) -> Vec<VmReport> {
+    fn reports(&self, cluster: Option<Level>, now: Time) -> Vec<VmReport> {
         if !self.listed {
             return Vec::new();
         }
-        let mut reports: Vec<_> = self.vms.values().filter_map(LocalVm::report).collect();
+        let mut reports: Vec<_> = self.vms.values().filter_map(|local| local.report(now)).collect();
+        if cluster < Some(Level::GUESTS) {
+            reports.iter_mut().for_each(|report| report.health = None);
+        }
         if cluster < Some(Level::PAUSES) {
             for report in reports.iter_mut().filter(|report| report.phase == Phase::Paused) {
                 (report.phase, report.reason) = (Phase::Running, String::new());

@@ -40,7 +40,10 @@ pub(super) enum Decision {
     Stop(Run),
     /// Kill a run whose guest did not become ready in time.
     KillUnready(Run),
+    KillUnhealthy(Run),
     Kill(Run),
+    /// Pause the VM on request, or end that pause.
+    Pause(bool),
     Purge,
     /// Send the VM to another host while it runs.
     Send(Run),
@@ -109,6 +112,8 @@ impl Agent {
             VmState::Starting(..) if local.receives() => None,
             VmState::Starting(run, _) => is_due(START_TIMEOUT).then_some(Decision::KillUnready(run)),
             VmState::Running(_) if self.is_past_deadline(local, now) => None,
+            VmState::Running(run) if local.must_be_replaced() => Some(Decision::KillUnhealthy(run)),
+            VmState::Running(_) if local.pause_differs() => Some(Decision::Pause(local.stays_paused)),
             VmState::Running(run) => local.decide_move(run, now),
             VmState::Stopping(..) | VmState::Unknown(_) => None,
         }
@@ -163,6 +168,11 @@ impl Agent {
             }
             Decision::Send(run) => return self.send_vm(run, ctx),
             Decision::Continue(run) => return self.let_continue(run, ctx),
+            Decision::Pause(paused) => return self.pause_on_request(vm, paused, ctx),
+            Decision::KillUnhealthy(run) => {
+                local.replace(now);
+                (Op::Stop(run), HypervisorRequest::Kill { run })
+            }
             Decision::Purge => {
                 let Some((assigned, spec)) = local.assigned() else { return };
                 ctx.hit_if(matches!(local.state, VmState::Purging(_)), Probe::PurgeRepeated);
@@ -224,6 +234,7 @@ impl Agent {
             Op::Prepare(_) => VmState::Preparing(id),
             Op::Start(run) => {
                 (local.first_stop, local.start_timed_out) = (None, false);
+                local.killed_for = None;
                 local.unconfirmed = Some(run);
                 VmState::Starting(run, id)
             }
@@ -345,6 +356,8 @@ impl Agent {
                 local.stop_completed(run, now);
                 if std::mem::take(&mut local.start_timed_out) && local.must_run() {
                     local.failed(&format!("the guest was not ready within {START_TIMEOUT}"), now);
+                } else if let Some(reason) = local.killed_for.take().filter(|_| local.must_run()) {
+                    local.failed(&reason, now);
                 } else if local.must_run() {
                     ctx.hit(Probe::StartDuringStop);
                 }

@@ -24,6 +24,17 @@ const SHARE_MIN: u64 = 4;
 /// The reason of a pause that this process did not ask for.
 const EARLIER_PAUSE: &str = "the disk of its host was nearly full; it continues when there is room";
 
+const ON_REQUEST: &str = "it was paused on request; \"blixard vm resume\" lets it continue";
+
+impl super::LocalVm {
+    /// Whether a pause on request has to begin or to end. A live move goes first.
+    pub(super) fn pause_differs(&self) -> bool {
+        self.stays_paused != (self.paused.as_deref() == Some(ON_REQUEST))
+            && self.is_only_here
+            && self.live_move.is_none()
+    }
+}
+
 /// The newest measurement of the disks.
 #[derive(Debug, Default)]
 pub(super) struct DiskSpace {
@@ -119,12 +130,21 @@ impl Agent {
         let paused: Vec<VmId> =
             self.vms.iter().filter(|(_, local)| is_paused(local)).map(|(vm, _)| *vm).collect();
         for vm in paused {
+            if self.vms[&vm].stays_paused {
+                continue;
+            }
             if self.is_past_deadline(&self.vms[&vm], ctx.now.boot) {
                 continue;
             }
             ctx.hit(Probe::ResumedWithSpace);
             self.set_paused(vm, None, ctx);
         }
+    }
+
+    pub(super) fn pause_on_request(&mut self, vm: VmId, paused: bool, ctx: &mut Context<'_>) {
+        ctx.hit_if(paused, Probe::PausedOnRequest);
+        self.set_paused(vm, paused.then(|| ON_REQUEST.to_owned()), ctx);
+        self.list_at = self.list_at.min(ctx.now.boot + super::reconcile::RETRY_AFTER);
     }
 
     fn set_paused(&mut self, vm: VmId, reason: Option<String>, ctx: &mut Context<'_>) {
@@ -137,6 +157,7 @@ impl Agent {
         if let Some(local) = self.vms.get_mut(&vm) {
             local.newest_op = op;
             local.paused = reason;
+            local.checks.failing_since = None;
         }
         self.urgent = true;
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::health::Checks;
 use super::live_moves::{LiveMove, Step};
-use crate::hypervisor::{Exit, FROZEN, NO_DEADLINE, Run, VmReport, truncate_reason};
+use crate::hypervisor::{Exit, FROZEN, Guest, NO_DEADLINE, Run, VmReport, truncate_reason};
 use crate::ids::{Generation, OpId};
 use crate::message::Assignment;
 use crate::spec::{Isolation, Phase, RestartPolicy, VmSpec, Wanted};
@@ -53,6 +54,13 @@ pub(super) struct LocalVm {
     assignment: Option<Assignment>,
     /// The spec of the newest assignment, if there was one.
     spec: Option<Arc<VmSpec>>,
+    /// The run of the newest assignment, for the daemon.
+    pub(super) guest: Option<Arc<Guest>>,
+    pub(super) checks: Checks,
+    /// The VM is being killed because it is unhealthy, for this reason.
+    pub(super) killed_for: Option<String>,
+    /// The newest assignment asks for a pause.
+    pub(super) stays_paused: bool,
     pub(super) state: VmState,
     /// The time of the last change of `state`.
     pub(super) state_since: Time,
@@ -118,6 +126,10 @@ impl LocalVm {
         Self {
             assignment: None,
             spec: None,
+            guest: None,
+            checks: Checks::default(),
+            killed_for: None,
+            stays_paused: false,
             state,
             state_since,
             newest_op: OpId(0),
@@ -164,6 +176,11 @@ impl LocalVm {
             self.was_started = false;
         }
         let under = (assignment.run, assignment.generation);
+        let still_counts =
+            |(run, ended)| run == under.0 && assignment.continues.is_some_and(|first| first <= ended);
+        if self.ended_under.is_some_and(still_counts) {
+            self.ended_under = Some(under);
+        }
         if assignment.ended {
             self.ended_under = Some(under);
         }
@@ -177,9 +194,27 @@ impl LocalVm {
         self.is_only_here = assignment.sends_to.is_none() && !assignment.receives;
         let spec = assignment.spec.take();
         if spec.is_some() && self.spec != spec {
+            if let Some((old, new)) = self.spec.as_ref().zip(spec.as_ref()) {
+                // New policies do not apply to the past.
+                self.was_frozen &= old.isolation() == Isolation::Stop;
+                if old.health != new.health {
+                    self.checks = Checks::default();
+                }
+            }
             self.spec = spec;
             self.is_prepared = false;
             self.artifact = None;
+        }
+        self.stays_paused = assignment.paused;
+        let Assignment { run, address, ref name, has_left, .. } = assignment;
+        let guest = self.spec.clone().filter(|_| !has_left).map(|spec| Guest {
+            run,
+            name: name.clone(),
+            spec,
+            address,
+        });
+        if self.guest.as_deref() != guest.as_ref() {
+            self.guest = guest.map(Arc::new);
         }
         self.assignment = Some(assignment);
         if let Some((run, exit, reason)) = self.early_exit.take()
@@ -191,6 +226,7 @@ impl LocalVm {
     }
 
     pub(super) fn unassign(&mut self) {
+        self.checks.failing_since = None;
         self.assignment = None;
         self.retry_at = None;
     }
@@ -200,6 +236,7 @@ impl LocalVm {
         self.state_since = now;
         (self.paused, self.live_move, self.frozen_since) = (None, None, None);
         self.note.clear();
+        self.checks = Checks::default();
     }
 
     /// Notes that a frozen VM continues.
@@ -223,6 +260,15 @@ impl LocalVm {
             self.unconfirmed = None;
         }
         self.set_state(VmState::Idle, now);
+    }
+
+    /// Notes that the VM is killed because it is unhealthy.
+    pub(super) fn replace(&mut self, now: Time) {
+        let worked_until = self.checks.failing_since.unwrap_or(now);
+        if worked_until.since(self.state_since) >= GOOD_RUN {
+            self.failures = 0;
+        }
+        self.killed_for = self.checks.failure.take();
     }
 
     pub(super) fn failed(&mut self, reason: &str, now: Time) {
@@ -315,7 +361,7 @@ impl LocalVm {
     ///
     /// `Stopped` promises that no run of the VM is alive or starting here. For a deleted VM, it
     /// also promises that the VM's data is removed.
-    pub(super) fn report(&self) -> Option<VmReport> {
+    pub(super) fn report(&self, now: Time) -> Option<VmReport> {
         let assigned = self.assignment.as_ref()?;
         let confirmed = self.unconfirmed.is_none() && !self.must_purge();
         let phase = match (self.state, assigned.wanted) {
@@ -347,11 +393,12 @@ impl LocalVm {
                 Some(reason) if phase == Phase::Paused => truncate_reason(reason),
                 _ if has_reason => self.reason.clone(),
                 _ if phase == Phase::Running && !self.move_error().is_empty() => self.move_error().to_owned(),
-                _ if phase == Phase::Running => self.note.clone(),
+                _ if phase == Phase::Running => self.checks.failure.as_ref().unwrap_or(&self.note).clone(),
                 _ => String::new(),
             },
             restarts: self.restarts,
             artifact: self.artifact.clone(),
+            health: self.health(now).filter(|_| phase == Phase::Running),
         })
     }
 

@@ -3,7 +3,8 @@
 use crate::codec::wire::*;
 use crate::error::RequestError;
 use crate::request::{
-    ClusterView, MemberView, PersonView, Reply, Response, Role, Transition, VmView, VolumeUsage, VolumeView,
+    ClusterView, MemberView, PersonView, Reply, Response, Role, Route, Transition, VmView, VolumeUsage,
+    VolumeView,
 };
 
 numbered!(Role { Leader = 1, Voter = 2, Learner = 3, Worker = 4 });
@@ -12,7 +13,8 @@ message!(Transition { 1 revision, 2 at, 3 phase, 4 reason, 5 host });
 message!(VmView {
     1 id, 2 name, 3 spec, 4 generation, 5 wanted, 6 deleting, 7 assigned, 8 phase, 9 reason,
     10 since, 11 restarts, 12 observed_generation, 13 artifact, 14 last_host, 15 volumes_on,
-    16 lacks
+    16 lacks,
+    17 health, 18 address, 19 rollout, 20 paused
 });
 message!(MemberView {
     1 node, 2 incarnation, 3 address, 4 role, 5 healthy, 6 cordoned, 7 capacity, 8 used, 9 labels,
@@ -25,6 +27,7 @@ message!(ClusterView {
 
 message!(VolumeView { 1 vm, 2 node, 3 bytes, 4 written, 5 usage });
 numbered!(VolumeUsage { Used = 1, Old = 2, Unclear = 3, Deleted = 4 });
+message!(Route { 1 vm, 2 name, 3 address, 4 assigned });
 message!(PersonView { 1 name, 2 role, 3 login_until });
 
 /// Length of a VM's encoding in a list, in bytes.
@@ -45,6 +48,8 @@ one_of!(Response {
     9 Caller { 1 name, 2 role },
     10 Backup(snapshot),
     11 Volumes { 1 revision, 2 volumes },
+    12 Route { 1 revision, 2 route },
+    13 ChangedSecrets { 1 revision, 2 names },
 });
 one_of!(RequestError {
     1 VmExists { name },
@@ -73,4 +78,5 @@ one_of!(RequestError {
     24 TooManyPeople { 1 max },
     25 LoginInvalid {},
     26 HostNotLost { 1 node },
+    27 CannotUpdate { 1 name, 2 reason },
 });

@@ -3,7 +3,7 @@
 use crate::access::Caller;
 use crate::codec::wire::*;
 use crate::ids::RequestId;
-use crate::request::{Consistency, Read, Request, VmPage, Write};
+use crate::request::{Consistency, Destination, Read, Request, VmPage, Write};
 
 one_of!(Caller { 1 User { 1 node, 2 uid, 3 role }, 2 Key(key) });
 numbered!(Consistency { Linearizable = 1, Stale = 2 });
@@ -28,10 +28,13 @@ one_of!(Read {
     7 Changes { 1 max },
     8 Caller {},
     9 Volumes { 1 vm },
+    10 Route(to),
+    11 ChangedSecrets { 1 name, 2 secrets },
 });
+one_of!(Destination { 1 Name(name), 2 Address(address) });
 
 /// The highest tag of a variant of [`Write`].
-const LAST_WRITE_TAG: u32 = 15;
+const LAST_WRITE_TAG: u32 = 17;
 
 impl MessageFields for Write {
     fn write_fields(&self, out: &mut Output) {
@@ -56,6 +59,12 @@ impl MessageFields for Write {
                 write_fields!(out; 2 spec);
             }),
             Self::Grant { name, role, login } => variant!(write out 9 { 1 name, 2 role, 3 login }),
+            Self::ApplyVm { name, generation, spec } => {
+                variant!(write out 16 { 1 name, 2 generation, 3 spec })
+            }
+            Self::PauseVm { name, generation, paused } => {
+                variant!(write out 17 { 1 name, 2 generation, 3 paused });
+            }
             Self::Revoke { name } => variant!(write out 10 { 1 name }),
             Self::LogIn { key } => variant!(write out 11 { 1 key }),
             Self::SetRecoveryKey { key } => variant!(write out 13 { 1 key }),
@@ -88,6 +97,8 @@ impl MessageFields for Write {
                 13 => variant!(read input 13 SetRecoveryKey { 1 key }),
                 14 => variant!(read input 14 ChooseVolumes { 1 name, 2 node, 3 generation }),
                 15 => variant!(read input 15 MoveVm { 1 name, 2 generation, 3 to, 4 restart, 5 live }),
+                16 => variant!(read input 16 ApplyVm { 1 name, 2 generation, 3 spec }),
+                17 => variant!(read input 17 PauseVm { 1 name, 2 generation, 3 paused }),
                 _ => {
                     input.skip()?;
                     continue;

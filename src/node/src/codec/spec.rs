@@ -8,7 +8,8 @@ use crate::hypervisor::{Run, VmReport};
 use crate::member::Member;
 use crate::secrets::{KeyCopy, Reader, Secret, Secrets};
 use crate::spec::{
-    FailoverPolicy, Isolation, Phase, Port, Protocol, Resources, RestartPolicy, Scheduling, VmSpec, Wanted,
+    FailoverPolicy, Health, HealthCheck, Isolation, Phase, Port, Protocol, Resources, RestartPolicy,
+    Scheduling, VmSpec, Wanted,
 };
 
 numbered!(RestartPolicy { Always = 1, OnFailure = 2, Never = 3 });
@@ -34,8 +35,11 @@ message!(Resources { 1 vcpus, 2 memory_mib });
 message!(Port { 1 host, 2 guest, 3 protocol });
 message!(VmSpec {
     1 resources, 2 requires, 3 restart, 4 failover, 5 local_volume, 6 hypervisor, 7 payload, 8 ports,
-    9 secrets as secrets, 10 on_isolation, 11 scheduling as scheduling
+    9 secrets, 10 on_isolation, 11 scheduling as scheduling,
+    12 health, 13 balloon_mib, 14 private_network
 });
+message!(HealthCheck { 1 check, 2 boot_timeout, 3 unhealthy_after });
+numbered!(Health { Healthy = 1, Unhealthy = 2 });
 message!(Scheduling { 1 labels, 2 priority, 3 spread, 4 anti_affinity });
 message!(HostSpec { 1 address, 2 capacity, 3 labels });
 message!(Reader { 1 node, 2 key });
@@ -62,11 +66,9 @@ fn write_open(secrets: &BTreeMap<String, Secret>, tag: u32, out: &mut Output) {
 }
 
 /// Secrets are left out if there are none. Versions below level 3 have none.
-mod secrets {
-    use super::*;
-
-    pub(super) fn write(secrets: &Secrets, tag: u32, out: &mut Output) {
-        match secrets {
+impl Field for Secrets {
+    fn write(&self, tag: u32, out: &mut Output) {
+        match self {
             Secrets::Open(open) if open.is_empty() => {}
             Secrets::Open(open) => out.message(tag, |out| write_open(open, 1, out)),
             Secrets::Sealed { names, key, sealed } => {
@@ -75,7 +77,7 @@ mod secrets {
         }
     }
 
-    pub(super) fn read(input: &mut Input<'_>) -> Decoded<Secrets> {
+    fn read(input: &mut Input<'_>) -> Decoded<Self> {
         if !input.is_present()? {
             return Ok(Secrets::default());
         }
@@ -104,6 +106,6 @@ mod scheduling {
 }
 
 message!(Run { 1 vm, 2 epoch });
-message!(VmReport { 1 run, 2 generation, 3 phase, 4 reason, 5 restarts, 6 artifact });
+message!(VmReport { 1 run, 2 generation, 3 phase, 4 reason, 5 restarts, 6 artifact, 7 health });
 // Versions below level 3 read and write the first two fields.
 message!(Member { 1 node, 2 address, 3 incarnation as fixed, 4 key });

@@ -15,7 +15,7 @@ use crate::secrets::Keyring;
 use crate::space::{KeptVolumes, VolumeList};
 use crate::spec::VmName;
 use crate::state::sessions::{Session, StoredAnswer};
-use crate::state::{Author, Change, ChangeKind, Host, State, Vm};
+use crate::state::{Author, Change, ChangeKind, Host, Rollout, RolloutStep, State, Vm};
 
 /// The longest encoded state that members send to each other, in bytes.
 pub const STATE_LEN_MAX: usize = 1 << 30;
@@ -247,11 +247,15 @@ impl MessageFields for (NodeId, Host) {
     }
 }
 
+message!(Rollout { 1 group, 2 step, 3 spec });
+numbered!(RolloutStep { Waiting = 1, Restarting = 2, Verifying = 3, Failed = 4, Cancelled = 5 });
+
 message!(Vm {
     1 id, 2 name, 3 spec, 4 generation, 5 wanted, 6 deleting, 7 assigned, 8 epoch, 9 phase,
     10 reason, 11 since, 12 restarts, 13 observed_generation, 14 artifact, 15 last_host,
     16 transitions as list, 17 hosts as list, 18 purging as list, 19 ended as nonzero,
-    20 volumes_on, 21 moves_to, 22 receiver
+    20 volumes_on, 21 moves_to, 22 receiver,
+    23 health, 24 address, 25 rollout, 26 paused, 27 adjusted
 } => {
     let mut vm = Self::new(id, name, spec, since);
     (vm.generation, vm.wanted, vm.deleting, vm.assigned) = (generation, wanted, deleting, assigned);
@@ -259,6 +263,7 @@ message!(Vm {
     (vm.observed_generation, vm.artifact, vm.last_host) = (observed_generation, artifact, last_host);
     (vm.transitions, vm.hosts, vm.purging, vm.ended) = (transitions, hosts, purging, ended);
     (vm.volumes_on, vm.moves_to, vm.receiver) = (volumes_on, moves_to, receiver);
+    (vm.health, vm.address, vm.rollout, vm.paused, vm.adjusted) = (health, address, rollout, paused, adjusted);
     // The first versions did not write the list of hosts.
     vm.hosts.extend(vm.last_host);
     vm
@@ -329,6 +334,8 @@ numbered!(ChangeKind {
     HostJoined = 6, HostCordoned = 7, HostUncordoned = 8, HostRemoved = 9,
     RoleGranted = 10, AccessRevoked = 11, LoggedIn = 12, HostMarkedLost = 13, RecoveryKeySet = 14,
     VolumesChosen = 15, VmMoved = 16,
+    VmPaused = 17,
+    VmResumed = 18,
 });
 
 #[cfg(test)]

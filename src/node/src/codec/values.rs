@@ -1,5 +1,7 @@
 //! The encoding of the node's names, keys and numbers.
 
+use std::net::Ipv4Addr;
+
 use bytes::Bytes;
 
 use crate::access::PersonName;
@@ -17,6 +19,7 @@ macro_rules! newtypes {
 newtypes!(ClientId, ClusterId, Epoch, Generation, Incarnation, NodeId, Revision, VmId);
 newtypes!(Duration, Time, WallMs);
 
+number!(Ipv4Addr: |address| address.to_bits().into(), |number, _| Ok(Self::from_bits(number as u32)));
 number!(Level: |Self(level)| level.into(), |number, _| Ok(Self(number as u32)));
 
 impl Value for Secret {

@@ -1,16 +1,18 @@
 //! Reads of the replicated state as this node has it.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::Controller;
-use crate::access::{Caller, Person, PersonName, UserRole};
+use crate::access::{Caller, Person, PersonName, SEPARATED, UserRole};
 use crate::codec;
 use crate::context::Context;
 use crate::error::RequestError;
 use crate::ids::{NodeId, Revision};
 use crate::level::Level;
 use crate::request::{ClusterView, MemberView, PersonView, Read, Reply, Response, Role, VmPage, VmView};
+use crate::secrets::Secrets;
 use crate::spec::{VmName, VmSpec};
 use crate::state::scheduler::Reservations;
 use crate::state::{Host, State, Vm};
@@ -38,7 +40,7 @@ impl Controller {
                 let mut view = explained(vm, state);
                 view.lacks = state.lacks(vm);
                 if hides_payloads {
-                    view.spec = without_payload(view.spec);
+                    hide_payloads(&mut view);
                 }
                 Ok(Response::Vm { revision, vm: Box::new(view) })
             }
@@ -71,6 +73,15 @@ impl Controller {
                 let changes = state.changes.iter();
                 let skipped = changes.len().saturating_sub(*max as usize);
                 Ok(Response::Changes { revision, changes: changes.skip(skipped).cloned().collect() })
+            }
+            Read::Route(to) => Ok(Response::Route { revision, route: state.route(to) }),
+            Read::ChangedSecrets { name, secrets } => {
+                let vm = vm(name)?;
+                if !SEPARATED.contains(&vm.newest_spec().hypervisor.as_str()) {
+                    state.permit(caller, UserRole::Admin)?;
+                }
+                secrets.validate().map_err(|reason| RequestError::InvalidSpec { reason })?;
+                Ok(Response::ChangedSecrets { revision, names: changed_secrets(state, vm, secrets, ctx) })
             }
             Read::Caller => Ok(Response::Caller { name: identity.name, role: identity.role }),
         }
@@ -156,7 +167,7 @@ fn list(state: &State, page: &VmPage, without_payloads: bool, listed: &mut u64) 
         explanations -= usize::from(explains);
         let mut view = if explains { explained(vm, state) } else { vm.view() };
         if without_payloads {
-            view.spec = without_payload(view.spec);
+            hide_payloads(&mut view);
         }
         bytes += codec::vm_view_len(&view) + VmPage::VM_OVERHEAD;
         if bytes > bytes_max
@@ -173,6 +184,27 @@ fn list(state: &State, page: &VmPage, without_payloads: bool, listed: &mut u64) 
         return Err(RequestError::Overloaded { what, max: bytes_max });
     }
     Ok(Response::Vms { revision: state.revision, vms, next })
+}
+
+/// The names of the secrets that differ from `new`. All differ if this node cannot open them.
+fn changed_secrets(state: &State, vm: &Vm, new: &Secrets, ctx: &Context<'_>) -> Vec<String> {
+    let sealed = &vm.newest_spec().secrets;
+    let keyring = state.keyring.open(ctx.id(), &ctx.me.config.private_key);
+    let old = keyring.and_then(|keyring| keyring.unseal(&vm.name, sealed)).unwrap_or_default();
+    let new = new.keeping(&old);
+    let names: BTreeSet<&str> = sealed.names().chain(new.names()).collect();
+    names
+        .into_iter()
+        .filter(|name| old.get(name).is_none_or(|old| Some(old) != new.get(name)))
+        .map(String::from)
+        .collect()
+}
+
+fn hide_payloads(view: &mut VmView) {
+    let next = view.rollout.as_mut().and_then(|rollout| rollout.spec.as_mut());
+    for spec in next.into_iter().chain([&mut view.spec]) {
+        *spec = without_payload(spec.clone());
+    }
 }
 
 /// A copy of a spec without its payload. The fields are copied one by one, because a payload can be
@@ -193,5 +225,8 @@ fn without_payload(spec: Arc<VmSpec>) -> Arc<VmSpec> {
         secrets: spec.secrets.clone(),
         on_isolation: spec.on_isolation,
         scheduling: spec.scheduling.clone(),
+        health: spec.health.clone(),
+        balloon_mib: spec.balloon_mib,
+        private_network: spec.private_network,
     })
 }

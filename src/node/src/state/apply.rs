@@ -49,6 +49,7 @@ impl State {
         let mut apply = Apply { state: self, now, by: command.by, changed_hosts: Vec::new() };
         let answer = apply.run(&command.action);
         apply.end_broken_moves();
+        apply.advance_rollouts();
         Applied { answer, changed_hosts: apply.changed_hosts }
     }
 }
@@ -66,6 +67,8 @@ pub fn fingerprint(write: &Write) -> u64 {
         Write::CordonHost { node, cordoned, reason } => hash_of(&(9u8, node, cordoned, reason)),
         Write::RemoveHost { node } => hash_of(&(6u8, node)),
         Write::UpdateVm { name, generation, spec } => hash_of(&(7u8, name, generation, spec)),
+        Write::ApplyVm { name, generation, spec } => hash_of(&(19u8, name, generation, spec)),
+        Write::PauseVm { name, generation, paused } => hash_of(&(20u8, name, generation, paused)),
         Write::Grant { name, role, login } => hash_of(&(10u8, name, role, login)),
         Write::Revoke { name } => hash_of(&(11u8, name)),
         Write::LogIn { key } => hash_of(&(12u8, key)),
@@ -155,6 +158,8 @@ impl Apply<'_> {
             Write::MoveVm { name, generation, to, restart, .. } => {
                 return self.move_vm(name, *generation, to.filter(|_| !restart), (placement, *restart));
             }
+            Write::ApplyVm { name, generation, spec } => self.apply_spec(name, *generation, spec),
+            Write::PauseVm { name, generation, paused } => self.pause(name, *generation, *paused),
             Write::Grant { name, role, login } => self.grant(name, *role, *login),
             Write::Revoke { name } => self.revoke(name),
             Write::LogIn { key } => self.log_in(*key),
@@ -204,10 +209,7 @@ impl Apply<'_> {
         if vm.wanted == Wanted::Running || vm.assigned.is_some() {
             return Err(RequestError::VmNotStopped { name: name.clone() });
         }
-        if vm.spec.local_volume && vm.last_host.is_some() && !spec.local_volume {
-            let reason = "it has volumes on its host: local_volume cannot become false".into();
-            return Err(RequestError::InvalidSpec { reason });
-        }
+        vm.check_local_volume(spec)?;
         if vm.spec == *spec {
             return Ok(vm.generation);
         }
@@ -344,6 +346,7 @@ impl Apply<'_> {
     /// The VM stays assigned until its host confirms that it has stopped. A lost host needs no
     /// confirmation: its lease has ended, so none of its VMs runs, except pinned ones.
     fn want_stopped(&mut self, name: &VmName, generation: Generation, delete: Option<BTreeSet<NodeId>>) {
+        self.leave_rollout(name, delete.is_some());
         let Some(vm) = self.state.vms.get(name) else { return };
         let host = vm.assigned.map(|(node, _)| node);
         let is_lost = host.and_then(|node| self.state.hosts.get(&node)).is_none_or(|host| host.lost);
@@ -352,6 +355,7 @@ impl Apply<'_> {
         self.state.with_vm(name, |vm| {
             vm.generation = generation;
             (vm.wanted, vm.moves_to) = (Wanted::Stopped, None);
+            vm.paused = false;
             vm.deleting = delete.is_some();
             vm.purging = delete.unwrap_or_default();
             if !may_run {
@@ -531,6 +535,9 @@ impl Apply<'_> {
 }
 
 pub(super) fn loss_reason(vm: &Vm, node: NodeId) -> String {
+    if vm.phase == Phase::Paused && vm.paused {
+        return format!("waiting for {node}, where it is paused: to run it elsewhere, stop and start it");
+    }
     if vm.phase == Phase::Paused {
         return format!("waiting for {node}, whose disk it filled: to run it elsewhere, stop and start it");
     }

@@ -52,6 +52,8 @@ pub enum ChangeKind {
     HostMarkedLost,
     VolumesChosen,
     VmMoved,
+    VmPaused,
+    VmResumed,
 }
 
 impl Write {
@@ -63,7 +65,11 @@ impl Write {
             Self::StartVm { name, .. } => (ChangeKind::VmStarted, name.to_string()),
             Self::StopVm { name, .. } => (ChangeKind::VmStopped, name.to_string()),
             Self::DeleteVm { name, .. } => (ChangeKind::VmDeleted, name.to_string()),
-            Self::UpdateVm { name, .. } => (ChangeKind::VmUpdated, name.to_string()),
+            Self::PauseVm { name, paused: true, .. } => (ChangeKind::VmPaused, name.to_string()),
+            Self::PauseVm { name, .. } => (ChangeKind::VmResumed, name.to_string()),
+            Self::UpdateVm { name, .. } | Self::ApplyVm { name, .. } => {
+                (ChangeKind::VmUpdated, name.to_string())
+            }
             Self::CordonHost { node, cordoned: true, .. } => (ChangeKind::HostCordoned, node.0.to_string()),
             Self::CordonHost { node, .. } => (ChangeKind::HostUncordoned, node.0.to_string()),
             Self::RemoveHost { node } => (ChangeKind::HostRemoved, node.0.to_string()),

@@ -2,6 +2,7 @@
 //!
 //! Only [`State::apply`] changes it. All replicas have the same state at the same revision.
 
+pub mod addresses;
 pub mod apply;
 mod changes;
 mod groups;
@@ -13,19 +14,23 @@ mod object;
 mod people;
 mod ranking;
 mod reports;
+mod rollouts;
 mod room;
 pub mod scheduler;
 pub mod sessions;
+mod updates;
 mod volumes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub use apply::Applied;
 pub use changes::{Author, Change, ChangeKind, Changes};
 pub use object::{Host, Vm};
 pub use people::People;
+pub use rollouts::{Rollout, RolloutStep};
 
 use crate::config::Settings;
 use crate::error::RequestError;
@@ -42,6 +47,7 @@ use crate::spec::{Isolation, Resources, VmName, VmSpec, Wanted};
 use groups::Groups;
 use hash::hash_of;
 use ranking::Ranking;
+use rollouts::Rollouts;
 use sessions::Sessions;
 
 /// The cluster state.
@@ -76,6 +82,12 @@ pub struct State {
     keepers: BTreeMap<VmName, BTreeSet<NodeId>>,
     /// The VMs that move while they run.
     moving: BTreeSet<VmName>,
+    /// Derived.
+    rollouts: Rollouts,
+    /// VMs with a roll-out that have changed, and may be ready for its next step.
+    changed_rollouts: BTreeSet<VmName>,
+    /// The VMs in the private network. Derived.
+    addresses: BTreeMap<Ipv4Addr, VmName>,
     /// The sum of [`Vm::spec_bytes`]. Derived.
     specs_bytes: u64,
     /// The sum of the hashes of hosts, removed IDs and VMs. Derived.
@@ -104,6 +116,9 @@ impl State {
             ranking: Ranking::default(),
             keepers: BTreeMap::new(),
             moving: BTreeSet::new(),
+            rollouts: Rollouts::default(),
+            changed_rollouts: BTreeSet::new(),
+            addresses: BTreeMap::new(),
             specs_bytes: 0,
             objects_hash: 0,
         }
@@ -200,6 +215,9 @@ impl State {
             has_volumes: vm.volumes_on == Some(node),
             sends_to: vm.receiver.filter(|(to, _)| *to != node),
             receives: vm.receiver.is_some_and(|(to, _)| to == node),
+            paused: vm.paused,
+            address: vm.address,
+            continues: vm.continues(),
         };
         names.filter_map(|name| self.vm(name)).map(assignment).collect()
     }
@@ -260,8 +278,13 @@ impl State {
     /// A spec that is not larger than the VM's current one always fits. A cluster can be above the
     /// limit, because earlier versions had none.
     pub(crate) fn check_space(&self, name: &VmName, spec: &VmSpec) -> Result<(), RequestError> {
+        self.check_bytes(name, spec.size())
+    }
+
+    /// The same for specs of this size.
+    fn check_bytes(&self, name: &VmName, size: u64) -> Result<(), RequestError> {
         let old = self.vm(name).map_or(0, Vm::spec_bytes);
-        let new = Vm::BYTES_MIN + spec.size();
+        let new = Vm::BYTES_MIN + size;
         let max = self.settings.specs_bytes_max;
         if self.level < Level::STATE_LIMITS || new <= old || self.specs_bytes - old + new <= max {
             return Ok(());
@@ -283,6 +306,10 @@ impl State {
     fn unindex_vm(&mut self, vm: &Vm) {
         self.objects_hash = self.objects_hash.wrapping_sub(vm.hash);
         self.specs_bytes -= vm.spec_bytes();
+        self.rollouts.remove(vm);
+        if let Some(address) = vm.address {
+            self.addresses.remove(&address);
+        }
         let priority = vm.spec.scheduling.priority;
         self.unplaced.remove(&(Reverse(priority), vm.name.clone()));
         for node in &vm.purging {
@@ -305,6 +332,12 @@ impl State {
     }
 
     fn index_vm(&mut self, mut vm: Vm) {
+        vm.address = self.address_for(&vm);
+        self.addresses.extend(vm.address.map(|address| (address, vm.name.clone())));
+        if vm.rollout.is_some() {
+            self.rollouts.add(&vm);
+            self.changed_rollouts.insert(vm.name.clone());
+        }
         vm.rehash();
         self.objects_hash = self.objects_hash.wrapping_add(vm.hash);
         self.specs_bytes += vm.spec_bytes();
@@ -445,7 +478,13 @@ impl State {
                     assert!(ports.insert((to, port)), "invariant: VMs do not share a host's port");
                 }
             }
-            let is_sealed = vm.spec.secrets.is_empty() || matches!(vm.spec.secrets, Secrets::Sealed { .. });
+            let holders = vm.rollout.as_ref().map_or(0, |rollout| self.rollouts.holders(&rollout.group));
+            assert!(holders <= 1, "invariant: the VMs of a group are updated one at a time");
+            let owns = |address| self.addresses.get(&address) == Some(name);
+            assert!(vm.address.is_none_or(owns), "invariant: VMs do not share an address");
+            let is_sealed = [&vm.spec, vm.newest_spec()]
+                .iter()
+                .all(|spec| spec.secrets.is_empty() || matches!(spec.secrets, Secrets::Sealed { .. }));
             assert!(is_sealed, "invariant: the state contains secrets only sealed");
             assert!(!vm.is_gone(), "invariant: a deleted VM is removed once no host has to do anything");
             assert!(vm.purging.is_empty() || vm.deleting, "invariant: only deleted VMs lose their data");
@@ -489,6 +528,8 @@ impl State {
         assert_eq!(rebuilt.groups, self.groups, "invariant: the list of groups is up to date");
         assert_eq!(rebuilt.ranking, self.ranking, "invariant: the order of hosts is up to date");
         assert_eq!(rebuilt.keepers, self.keepers, "invariant: the list of kept volumes is up to date");
+        assert_eq!(rebuilt.rollouts, self.rollouts, "invariant: the list of roll-outs is up to date");
+        assert_eq!(rebuilt.addresses, self.addresses, "invariant: the list of addresses is up to date");
         assert_eq!(rebuilt.moving, self.moving, "invariant: the list of moving VMs is up to date");
         assert_eq!(rebuilt.specs_bytes, self.specs_bytes, "invariant: the size of all specs is up to date");
         assert_eq!(rebuilt.objects_hash, self.objects_hash, "invariant: the hash is up to date");

@@ -1,18 +1,20 @@
 //! Hosts and VMs in the cluster state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use super::hash::hash_of;
-use super::live_moves;
+use super::{Rollout, live_moves};
 use crate::command::HostSpec;
+use crate::error::RequestError;
 use crate::hypervisor::VmReport;
 use crate::ids::{Epoch, Generation, Incarnation, NodeId, Revision, VmId};
 use crate::level::Level;
 use crate::request::{Transition, VmView};
 use crate::secrets::Secrets;
 use crate::space::VolumeList;
-use crate::spec::{HostPort, Isolation, Phase, Resources, VmName, VmSpec, Wanted};
+use crate::spec::{Health, HostPort, Isolation, Phase, Resources, VmName, VmSpec, Wanted};
 use crate::time::WallMs;
 
 /// The reason in the status of a deleted VM while its hosts remove its data.
@@ -237,6 +239,15 @@ pub struct Vm {
     pub purging: BTreeSet<NodeId>,
     /// The newest phase changes, at most [`Vm::TRANSITIONS_MAX`]. The newest is the last.
     pub transitions: VecDeque<Transition>,
+    /// None unless the VM runs and its host has decided.
+    pub health: Option<Health>,
+    /// The address in the private network.
+    pub address: Option<Ipv4Addr>,
+    pub rollout: Option<Rollout>,
+    /// A client has asked for a pause.
+    pub paused: bool,
+    /// The generations after the first one, up to the second one, were no orders to start.
+    pub adjusted: Option<(Generation, Generation)>,
     spec_hash: u64,
     pub(super) hash: u64,
 }
@@ -263,7 +274,7 @@ impl Vm {
     /// The VM's share of [`Settings::specs_bytes_max`](crate::config::Settings::specs_bytes_max).
     #[must_use]
     pub fn spec_bytes(&self) -> u64 {
-        Self::BYTES_MIN + self.spec.size()
+        Self::BYTES_MIN + self.spec.size() + self.next_spec().map_or(0, |spec| spec.size())
     }
 
     /// The part of [`Vm::host_bytes`] that does not depend on the spec: more than an assignment or
@@ -304,6 +315,11 @@ impl Vm {
             hosts: BTreeSet::new(),
             purging: BTreeSet::new(),
             transitions: VecDeque::new(),
+            health: None,
+            address: None,
+            rollout: None,
+            paused: false,
+            adjusted: None,
             spec_hash,
             hash: 0,
         }
@@ -313,6 +329,30 @@ impl Vm {
         self.spec_hash = hash_of_spec(&spec);
         self.spec = spec;
         self.artifact = None;
+    }
+
+    fn next_spec(&self) -> Option<&Arc<VmSpec>> {
+        self.rollout.as_ref()?.spec.as_ref()
+    }
+
+    /// The spec that the VM has after its roll-out.
+    #[must_use]
+    pub fn newest_spec(&self) -> &Arc<VmSpec> {
+        self.next_spec().unwrap_or(&self.spec)
+    }
+
+    /// See [`Assignment::continues`](crate::message::Assignment::continues).
+    pub(super) fn continues(&self) -> Option<Generation> {
+        self.adjusted.filter(|(_, last)| *last == self.generation).map(|(first, _)| first)
+    }
+
+    /// Refuses a new spec that would let the VM start without its local volume.
+    pub(super) fn check_local_volume(&self, new: &VmSpec) -> Result<(), RequestError> {
+        if self.spec.local_volume && self.last_host.is_some() && !new.local_volume {
+            let reason = "it has volumes on its host: local_volume cannot become false".into();
+            return Err(RequestError::InvalidSpec { reason });
+        }
+        Ok(())
     }
 
     /// Whether the VM has exited for good and no client has started it since.
@@ -374,6 +414,7 @@ impl Vm {
             self.volumes_on = Some(node);
         }
         (self.restarts, self.moves_to) = (0, None);
+        self.paused = false;
         self.set_phase(Phase::Pending, format!("assigned to {node}"), now);
     }
 
@@ -406,6 +447,7 @@ impl Vm {
             return self.has_new_status(report)
                 || self.observed_generation != report.generation
                 || self.restarts != report.restarts
+                || (self.phase == Phase::Running && self.health != report.health)
                 || (self.artifact.is_none() && report.artifact.is_some());
         }
         let done = report.phase == Phase::Stopped && report.generation == self.generation;
@@ -442,10 +484,11 @@ impl Vm {
     /// The VM as clients see it: without the values of its secrets.
     #[must_use]
     pub fn view(&self) -> VmView {
+        let hidden = |spec: &Arc<VmSpec>| spec.with_secrets(|secrets| Some(secrets.hidden()));
         VmView {
             id: self.id,
             name: self.name.clone(),
-            spec: self.spec.with_secrets(|secrets| Some(secrets.hidden())),
+            spec: hidden(&self.spec),
             generation: self.generation,
             wanted: self.wanted,
             deleting: self.deleting,
@@ -459,12 +502,20 @@ impl Vm {
             last_host: self.last_host,
             volumes_on: self.volumes_on,
             lacks: Vec::new(),
+            health: self.health,
+            address: self.address,
+            rollout: self
+                .rollout
+                .clone()
+                .map(|rollout| Rollout { spec: self.next_spec().map(hidden), ..rollout }),
+            paused: self.paused,
         }
     }
 
     /// Sets the phase and records the change, unless it repeats the last one.
     pub(super) fn set_phase(&mut self, phase: Phase, reason: impl Into<String>, now: Stamp) {
         self.phase = phase;
+        self.health.take_if(|_| phase != Phase::Running);
         self.reason = reason.into();
         self.since = now.at;
         let host = self.assigned.map(|(node, _)| node);
@@ -514,6 +565,12 @@ impl Vm {
             if let Some(node) = node {
                 self.hash = hash_of(&(self.hash, word, node));
             }
+        }
+        let rollout =
+            self.rollout.as_ref().map(|it| (&it.group, it.step, it.spec.as_deref().map(hash_of_spec)));
+        let guest = (self.health, self.address.map(Ipv4Addr::to_bits), rollout, self.paused, self.adjusted);
+        if guest != Default::default() {
+            self.hash = hash_of(&(self.hash, guest));
         }
         if let Some(receiver) = self.receiver {
             self.hash = hash_of(&(self.hash, receiver));

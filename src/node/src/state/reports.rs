@@ -44,17 +44,22 @@ impl Apply<'_> {
             && vm.wanted == Wanted::Running
             && is_newest
             && self.state.level >= Level::VM_ENDS;
+        let knows_health = self.state.level >= Level::GUESTS;
+        // A roll-out may have begun since the leader proposed the report. An ended VM would never leave its host.
+        let ends = ends && (vm.moves_to.is_none() || !knows_health);
         if !vm.is_sent_with(report) {
             self.end_live_move(name);
         }
         self.state.with_vm(name, |vm| {
             if ends {
                 vm.ended = Some(vm.generation);
+                vm.paused = false;
             }
             // Until it has left, the reason says why a VM leaves its host.
             if vm.moves_to.is_none() && vm.has_new_status(report) {
                 vm.set_phase(report.phase, report.reason.clone(), self.now);
             }
+            vm.health = report.health.filter(|_| knows_health && vm.phase == Phase::Running);
             vm.restarts = report.restarts;
             vm.observed_generation = report.generation;
             if pins {

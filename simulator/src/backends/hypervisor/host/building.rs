@@ -11,7 +11,7 @@ use blixard_node::state::hash::hash_of;
 use blixard_node::time::{Time, WallMs};
 
 use super::{Answer, Call, SimHypervisor};
-use crate::backends::hypervisor::Fact;
+use crate::backends::hypervisor::{Fact, build_hash};
 
 /// The stream that decides which VMs are built. It is the same on every host.
 const BUILT: u64 = 0xb01d;
@@ -100,7 +100,7 @@ impl SimHypervisor {
         spec: &VmSpec,
         pinned: Option<&str>,
     ) -> Answer {
-        let own = self.is_built(run.vm).then(|| artifact_of(run.vm, hash_of(spec)));
+        let own = self.is_built(run.vm).then(|| artifact_of(run.vm, build_hash(spec)));
         let differs =
             own.is_some() && self.happens_rarely("hypervisor.builds_differ", self.faults.builds_differ);
         let built = match (own, pinned) {
@@ -124,7 +124,7 @@ impl SimHypervisor {
         let has_volumes = self.faults.volumes.draw(&mut Rng::new(run.vm.0, WITH_VOLUMES));
         let volumes = old.or(has_volumes.then_some(now));
         let name = name.clone();
-        let prepared = Prepared { name, volumes, spec: hash_of(spec), asked, artifact: built.clone() };
+        let prepared = Prepared { name, volumes, spec: build_hash(spec), asked, artifact: built.clone() };
         self.building.prepared.insert(run.vm, prepared);
         Ok(Done::Prepared { artifact: built, keeps_volumes: volumes.is_some() })
     }
@@ -191,7 +191,7 @@ impl SimHypervisor {
         }
         match self.building.prepared.get(&run.vm) {
             None => Some(prepare_error("the VM was not prepared on this host")),
-            Some(prepared) if prepared.spec != hash_of(spec) => {
+            Some(prepared) if prepared.spec != build_hash(spec) => {
                 Some(prepare_error("another spec of the VM was prepared on this host"))
             }
             Some(prepared) if prepared.asked.as_deref() != pinned => {

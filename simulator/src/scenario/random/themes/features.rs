@@ -73,6 +73,18 @@ pub(super) fn many_features(scenario: &mut Scenario, rng: &mut Rng) {
     repeat(scenario, K::OddRequests, Spread::millis(500, 4_000), lasts, Among::Any);
 }
 
+/// Roll-outs and other changes of running VMs, with all features and faults of [`many_features`].
+pub(super) fn deployments(scenario: &mut Scenario, rng: &mut Rng) {
+    many_features(scenario, rng);
+    scenario.run.duration = Duration::from_secs(60);
+    (scenario.workload.vms, scenario.workload.operations_per_second) = (2, 1);
+    if rng.ratio(2, 3) {
+        fast_vms(scenario);
+    }
+    let every = Spread::millis(100, 500 << rng.below(4));
+    repeat(scenario, FaultKind::Deploy, every, every, Among::Any);
+}
+
 /// Up to two thousand VMs, or a few with the largest specs. The node has its default limits.
 pub(super) fn large_state(scenario: &mut Scenario, rng: &mut Rng) {
     scenario.reset(|_| true);

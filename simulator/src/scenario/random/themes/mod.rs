@@ -80,6 +80,7 @@ pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
         0..60 => rng.pick(&THEMES).into_iter().for_each(|theme| theme(scenario, rng)),
         60..85 => features::many_features(scenario, rng),
         85 => features::large_state(scenario, rng),
+        86..93 => features::deployments(scenario, rng),
         _ => {}
     }
 }

@@ -96,6 +96,25 @@ fn unknown(name: &str) -> Status {
 
 #[tonic::async_trait]
 impl VmService for FakeCluster {
+    async fn apply(&self, _: Request<v1::UpdateVmRequest>) -> Result<Response<v1::WriteResponse>, Status> {
+        Err(Status::unimplemented("apply"))
+    }
+
+    async fn pause(&self, _: Request<v1::ChangeVmRequest>) -> Result<Response<v1::WriteResponse>, Status> {
+        Err(Status::unimplemented("pause"))
+    }
+
+    async fn resume(&self, _: Request<v1::ChangeVmRequest>) -> Result<Response<v1::WriteResponse>, Status> {
+        Err(Status::unimplemented("resume"))
+    }
+
+    async fn changed_secrets(
+        &self,
+        _: Request<v1::ChangedSecretsRequest>,
+    ) -> Result<Response<v1::ChangedSecretsResponse>, Status> {
+        Err(Status::unimplemented("changed_secrets"))
+    }
+
     async fn create(&self, request: Request<v1::CreateVmRequest>) -> Answer {
         let request = request.into_inner();
         let mut state = self.0.lock().unwrap();

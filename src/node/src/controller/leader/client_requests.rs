@@ -12,7 +12,8 @@ use crate::error::RequestError;
 use crate::ids::NodeId;
 use crate::probes::Probe;
 use crate::request::{Reply, Request, Response, Write};
-use crate::spec::Wanted;
+use crate::secrets::Secrets;
+use crate::spec::{VmName, VmSpec, Wanted};
 use crate::state::Vm;
 use crate::state::apply::fingerprint;
 use crate::state::scheduler::{Rejections, Reservations};
@@ -100,7 +101,31 @@ impl Leader<'_> {
             let secrets = keyring.seal(name, &spec.secrets, unique)?;
             *spec = spec.with_secrets(|_| Some(secrets));
         }
+        if let Write::ApplyVm { name, spec, .. } = &mut write
+            && !spec.secrets.is_empty()
+        {
+            let secrets = self.sealed_for_update(name, spec, ctx)?;
+            *spec = spec.with_secrets(|_| Some(secrets));
+        }
         Some(write)
+    }
+
+    /// Secrets that do not change keep their sealed form, so that the VM needs no restart for them.
+    fn sealed_for_update(&self, name: &VmName, new: &VmSpec, ctx: &Context<'_>) -> Option<Secrets> {
+        // A new leader may not have applied the newest secrets yet.
+        let keyring =
+            self.state.keyring.open(ctx.id(), &ctx.me.config.private_key).filter(|_| self.is_up_to_date())?;
+        // With another hypervisor, an operator could read the secrets of a VM that only admins may change.
+        let known = self.state.vm(name).into_iter().flat_map(|vm| [vm.newest_spec(), &vm.spec]);
+        let known = known.filter(|spec| spec.hypervisor == new.hypervisor);
+        let known: Vec<_> =
+            known.filter_map(|spec| Some((&spec.secrets, keyring.unseal(name, &spec.secrets)?))).collect();
+        let secrets =
+            known.first().map_or_else(|| new.secrets.clone(), |(_, open)| new.secrets.keeping(open));
+        match known.iter().find(|(_, open)| *open == secrets) {
+            Some((sealed, _)) => Some(Secrets::clone(sealed)),
+            None => keyring.seal(name, &secrets, (self.leader_state.term, self.consensus.last_index())),
+        }
     }
 
     /// VMs that wait with a higher priority get a host first.

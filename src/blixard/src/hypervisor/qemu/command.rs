@@ -144,8 +144,10 @@ impl Machine<'_> {
         let interface = self.spec.interface.as_deref().unwrap_or_default();
         match self.spec.network {
             Network::None => None,
-            Network::User if self.passt => Some(format!("socket,id=net0,fd={}", passt::VM_FD)),
-            Network::User => {
+            Network::User | Network::Private if self.passt => {
+                Some(format!("socket,id=net0,fd={}", passt::VM_FD))
+            }
+            Network::User | Network::Private => {
                 let listen = match self.spec.listen() {
                     IpAddr::V4(ip) => ip.to_string(),
                     IpAddr::V6(ip) => format!("[{ip}]"),

@@ -88,7 +88,7 @@ fn remove_sockets(folder: &Path) -> Vec<Vec<String>> {
 /// Checks everything that a VM needs from this host, except its files.
 fn check(vm: Vm<'_>) -> Result<(PathBuf, Accel, QemuSpec), String> {
     let spec = QemuSpec::parse(&vm.spec.payload)?;
-    if spec.network != Network::User && !vm.spec.ports.is_empty() {
+    if !spec.network.has_user_nic() && !vm.spec.ports.is_empty() {
         return Err("ports need network = \"user\": set it, or remove the ports".into());
     }
     let program = find_program()?;
@@ -96,7 +96,7 @@ fn check(vm: Vm<'_>) -> Result<(PathBuf, Accel, QemuSpec), String> {
     match spec.network {
         Network::Tap => check_tap(interface)?,
         Network::Bridge => check_bridge(interface)?,
-        Network::None | Network::User => {}
+        Network::None | Network::User | Network::Private => {}
     }
     let accel = choose_accel(spec.accel, &program)?;
     Ok((program, accel, spec))
@@ -117,7 +117,7 @@ fn choose_accel(choice: AccelChoice, program: &Path) -> Result<Accel, String> {
 
 /// The command that connects the VM to the network. Without one, QEMU does it.
 fn passt_command(vm: Vm<'_>, spec: &QemuSpec) -> Result<Option<Vec<String>>, String> {
-    if spec.network != Network::User || spec.allow_host_loopback {
+    if !spec.network.has_user_nic() || spec.allow_host_loopback {
         return Ok(None);
     }
     match passt::cached() {

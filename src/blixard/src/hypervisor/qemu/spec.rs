@@ -65,10 +65,20 @@ pub enum Network {
     None,
     /// Address translation and forwarded ports, without special privileges.
     User,
+    /// The same, and a second interface in the private network of the cluster.
+    Private,
     /// An existing tap.
     Tap,
     /// An existing bridge, through QEMU's bridge helper.
     Bridge,
+}
+
+impl Network {
+    /// Whether the first interface has address translation and forwarded ports.
+    #[must_use]
+    pub fn has_user_nic(self) -> bool {
+        matches!(self, Self::User | Self::Private)
+    }
 }
 
 /// Acceleration, as the VM file selects it.
@@ -118,13 +128,13 @@ impl QemuSpec {
             (Network::Tap | Network::Bridge, None) => {
                 Err("interface is missing: name the tap or the bridge, as in interface = \"vm-web\"".into())
             }
-            (Network::None | Network::User, Some(name)) => {
+            (Network::None | Network::User | Network::Private, Some(name)) => {
                 Err(format!("interface {name:?} needs network = \"tap\" or network = \"bridge\""))
             }
-            (network, _) if network != Network::User && spec.listen.is_some() => {
+            (network, _) if !network.has_user_nic() && spec.listen.is_some() => {
                 Err("listen needs network = \"user\"".into())
             }
-            (network, _) if network != Network::User && spec.allow_host_loopback => {
+            (network, _) if !network.has_user_nic() && spec.allow_host_loopback => {
                 Err("allow_host_loopback needs network = \"user\"".into())
             }
             _ => Ok(spec),

@@ -115,7 +115,11 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
         let why = format!("the VM starts only where its disk {disk:?} is: {fix}");
         return Err(file.error("local_volume", why));
     }
-    let secrets = secrets(&file, &hypervisor, &keys.secrets, folder)?;
+    let mut secrets = secrets(&file, &hypervisor, &keys.secrets, folder)?;
+    if hypervisor == "qemu" && file.contains("qemu.cloud_init") {
+        let identity = new_identity().map_err(|reason| file.error("qemu.cloud_init", reason))?;
+        secrets.insert(Secrets::IDENTITY.into(), identity);
+    }
     let health = health_check(&file, &keys)?;
     let network = keys.qemu.as_ref().and_then(|table| table.get("network")?.as_str());
     let mut requires = keys.requires;
@@ -133,7 +137,7 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
         ports: ports(&file, &keys.ports)?,
         hypervisor,
         payload,
-        secrets,
+        secrets: Secrets::Open(secrets),
         scheduling: Scheduling {
             labels: keys.labels,
             priority: keys.priority,
@@ -215,7 +219,11 @@ fn secrets(
     hypervisor: &str,
     paths: &BTreeMap<String, PathBuf>,
     folder: &Path,
-) -> Result<Secrets, FileError> {
+) -> Result<BTreeMap<String, Secret>, FileError> {
+    if paths.contains_key(Secrets::IDENTITY) {
+        let path = format!("secrets.{}", Secrets::IDENTITY);
+        return Err(file.error(&path, "this name is reserved for the VM's SSH keys: choose another one"));
+    }
     if !paths.is_empty() && !["process", "qemu"].contains(&hypervisor) {
         return Err(file.error("secrets", format!("{hypervisor} cannot pass them to a guest; qemu can")));
     }
@@ -224,7 +232,16 @@ fn secrets(
         let value = value.map_err(|reason| file.error(&format!("secrets.{name}"), reason))?;
         Ok((name.clone(), value))
     };
-    paths.iter().map(read).collect::<Result<_, _>>().map(Secrets::Open)
+    paths.iter().map(read).collect()
+}
+
+/// The secret from which a VM's SSH keys follow.
+fn new_identity() -> Result<Secret, String> {
+    let mut bytes = [0_u8; 32];
+    // The system answers a request for up to 256 bytes in full.
+    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
+        .map_err(|error| format!("cannot get random numbers: {error}"))?;
+    Ok(bytes.to_vec().into())
 }
 
 fn read_secret(path: &Path) -> Result<Secret, String> {

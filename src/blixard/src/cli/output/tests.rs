@@ -48,6 +48,10 @@ fn vm(name: &str, phase: Phase) -> VmView {
         last_host: None,
         volumes_on: None,
         lacks: Vec::new(),
+        health: None,
+        address: None,
+        rollout: None,
+        paused: false,
     }
 }
 

@@ -80,7 +80,13 @@ fn each_setting_has_a_promise() {
     let types = ["Settings", "LeaseTimes", "NodeConfig", "RaftConfig", "Limits"];
     assert_listed(&members("config.rs", &types), 34);
     assert_listed(&members("command.rs", &["HostSpec"]), 3);
-    let options = ["src/blixard/src/cli/node.rs", "src/blixard/src/cli/metrics_port.rs"].map(read).concat();
+    let options = [
+        "src/blixard/src/cli/node.rs",
+        "src/blixard/src/cli/dashboard_port.rs",
+        "src/blixard/src/cli/metrics_port.rs",
+    ]
+    .map(read)
+    .concat();
     let variables: Vec<_> = options.split("env = \"").skip(1).map(first_word).map(str::to_owned).collect();
     assert_listed(&variables, 20);
 }

@@ -67,7 +67,7 @@ pub(crate) async fn transport(key: Arc<KeyPair>) -> io::Result<Transport> {
             Ok(served?)
         })
     });
-    Ok(Transport { connect, serve, key: Some(key) })
+    Ok(Transport { connect, serve, key: Some(key), visits: None })
 }
 
 async fn identify(

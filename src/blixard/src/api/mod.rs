@@ -6,6 +6,8 @@ mod backup;
 #[cfg(not(madsim))]
 mod budget;
 mod cluster;
+#[cfg(not(madsim))]
+mod dashboard;
 // Simulated hosts have no output files and console sockets.
 #[cfg(not(madsim))]
 mod guest;
@@ -61,6 +63,8 @@ pub(crate) struct Shared {
     /// Signs invites.
     key: Option<Arc<KeyPair>>,
     refusals: Refusals,
+    #[cfg(not(madsim))]
+    dashboard: std::sync::OnceLock<Arc<dashboard::Dashboard>>,
     /// Limits the number of open backups.
     backups: Arc<Semaphore>,
     #[cfg(not(madsim))]
@@ -121,6 +125,8 @@ impl Services {
             sessions: Pool::new(seed),
             key,
             refusals: Refusals::default(),
+            #[cfg(not(madsim))]
+            dashboard: std::sync::OnceLock::new(),
             backups: Arc::new(Semaphore::new(backup::BACKUPS_MAX)),
             #[cfg(not(madsim))]
             volumes: volumes::Volumes::new(me, runs.clone()),

@@ -7,8 +7,8 @@ use blixard_proto::convert::{Change, key};
 use blixard_proto::error::{bad_message, status};
 use blixard_proto::v1::access_service_server::AccessService;
 use blixard_proto::v1::{
-    ChangesRequest, ChangesResponse, GrantRequest, LogInRequest, LogInResponse, PeopleRequest,
-    PeopleResponse, RevokeRequest, UserRole, WriteResponse,
+    ChangesRequest, ChangesResponse, DashboardRequest, DashboardResponse, GrantRequest, LogInRequest,
+    LogInResponse, PeopleRequest, PeopleResponse, RevokeRequest, UserRole, WriteResponse,
 };
 use tonic::{Request, Response as Answer, Status};
 
@@ -43,6 +43,16 @@ impl AccessService for Services {
             role: UserRole::from(role).into(),
             members: known.members.into_iter().map(Into::into).collect(),
         }))
+    }
+
+    #[cfg(not(madsim))]
+    async fn dashboard(&self, request: Request<DashboardRequest>) -> Answered<DashboardResponse> {
+        super::dashboard::link(self.api(&request), super::access::key(&request)).await.map(Answer::new)
+    }
+
+    #[cfg(madsim)]
+    async fn dashboard(&self, _: Request<DashboardRequest>) -> Answered<DashboardResponse> {
+        Err(Status::unimplemented("simulated connections have no HTTP"))
     }
 
     async fn people(&self, request: Request<PeopleRequest>) -> Answered<PeopleResponse> {

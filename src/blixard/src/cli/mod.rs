@@ -11,6 +11,8 @@ mod client;
 mod cluster;
 mod console;
 mod daemon_process;
+mod dashboard;
+mod dashboard_port;
 mod data_dir;
 mod disk_server;
 mod doctor;
@@ -76,6 +78,8 @@ enum Command {
     Volume(args::VolumeArgs),
     /// Inspect the cluster; add and remove hosts
     Cluster(args::ClusterArgs),
+    /// Print a link that opens the dashboard in a browser, once
+    Dashboard(dashboard::DashboardArgs),
     /// Use a cluster from this machine, with a login from `cluster grant`
     Login(people::LoginArgs),
     /// Delete the key with which this user reaches a cluster
@@ -137,6 +141,12 @@ pub fn run() -> ExitCode {
         Command::Cluster(args) => block_on(async {
             match connect(&args.client).await {
                 Ok((client, output, wait)) => cluster::run(args.command, client, output, wait).await,
+                Err(exit) => exit,
+            }
+        }),
+        Command::Dashboard(args) => block_on(async {
+            match connect(&args.client).await {
+                Ok((client, output, _)) => dashboard::run(&args, client, output).await,
                 Err(exit) => exit,
             }
         }),

@@ -20,6 +20,7 @@ use clap::{Args, ValueEnum};
 use tokio::net::TcpSocket;
 
 use super::daemon_process::{LogFormat, raise_file_limit, shutdown_signal, start_logging};
+use super::dashboard_port::DashboardOptions;
 use super::data_dir;
 use super::metrics_port::MetricsArgs;
 use crate::api::metrics::HostPaths;
@@ -147,6 +148,8 @@ pub(super) struct NodeArgs {
     feature_level: Option<Level>,
     #[command(flatten)]
     metrics: MetricsArgs,
+    #[command(flatten)]
+    dashboard: DashboardOptions,
     /// Has no effect any more: every connection is encrypted
     #[arg(long, env = "BLIXARD_INSECURE", hide = true)]
     insecure: bool,
@@ -277,13 +280,14 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         SuperviseWith::Systemd => Some(Manager::System),
         SuperviseWith::SystemdUser => Some(Manager::User),
     };
+    let certificate = args.dashboard.certificate(data_dir.path(), &config.node.host.address);
     // First, so that a client that reaches the port finds the socket too.
     let local = local_socket(bound);
     let daemon = local.as_ref().map(|socket| socket.path().to_owned());
     let options = Options { vitals: Arc::clone(&vitals), units, daemon };
     let listener = socket.listen(BACKLOG).map_err(cannot_listen)?;
-    let transport =
-        Transport::tcp(listener, local, Arc::new(key), Some(runs.clone())).map_err(Failure::internal)?;
+    let transport = Transport::tcp(listener, local, Arc::new(key), Some(runs.clone()), certificate)
+        .map_err(Failure::internal)?;
     let paths = HostPaths {
         data_dir: data_dir.path().into(),
         state_dir: hypervisors.state_dir.clone(),

@@ -156,6 +156,10 @@ where
 
     let services =
         Services::new(id, rng.u64(), handle.clone(), peers.clone(), runs, (connect, transport.key));
+    #[cfg(not(madsim))]
+    if let Some(visits) = transport.visits {
+        services.serve_dashboard(visits, config.node.host.address.clone());
+    }
     let router = services.router().map_err(DaemonError::Server)?;
     let (stop_server, stopped) = oneshot::channel::<()>();
     let stopped = Box::pin(async move {

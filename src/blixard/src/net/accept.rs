@@ -12,9 +12,10 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::browsers::{Browsers, Visit};
 use super::connection::{Caller, Connection};
 use super::local_socket::LocalSocket;
-use super::tls::{FIRST_BYTE, Tls};
+use super::tls::{FIRST_BYTE, Greeted, Tls};
 use super::{Peers, relay, vm_stream};
 use crate::hypervisor::run_dir::StateDir;
 
@@ -125,6 +126,7 @@ async fn accept_from_network(
         let runs = runs.clone();
         tokio::spawn(async move {
             match timeout(HANDSHAKE_MAX, identify(stream, &tls, &peers, closed)).await {
+                Ok(Ok(Identified::Browser(visit, browsers))) => browsers.admit(visit).await,
                 Ok(Ok(Identified::Requests(connection))) => drop(accepted.send(Ok(connection)).await),
                 Ok(Ok(Identified::Vm(stream))) => {
                     let ended = vm_stream::receive(stream, runs.as_ref()).await;
@@ -159,6 +161,7 @@ async fn next<T, F: Future<Output = io::Result<T>>>(
 
 /// A connection from the network.
 enum Identified {
+    Browser(Visit, Browsers),
     Requests(Connection),
     /// The stream of a member with a part of a VM.
     Vm(Box<TlsStream<TcpStream>>),
@@ -181,7 +184,13 @@ async fn identify(
         if first != [FIRST_BYTE] {
             return Ok(Identified::Requests(Connection::new(stream, Caller::Network { key: None })));
         }
-        let (stream, key) = tls.accept(stream).await?;
+        let (stream, key) = match tls.accept_any(stream).await? {
+            (stream, Greeted::Key(key)) => (stream, key),
+            (stream, Greeted::Browser(browsers)) => {
+                let visit = Visit::new(stream, peers.metrics().connected("other"));
+                return Ok(Identified::Browser(visit, browsers.clone()));
+            }
+        };
         if stream.get_ref().1.alpn_protocol() == Some(vm_stream::PROTOCOL) {
             let is_member = peers.member_with(key).is_some();
             let refused = || io::Error::other("only members send VMs");
@@ -193,6 +202,9 @@ async fn identify(
         identified = greeted => identified?,
         _ = &mut closed => return Err(io::Error::other("too many connections")),
     };
+    if let Identified::Browser(visit, browsers) = identified {
+        return Ok(Identified::Browser(visit.until(closed), browsers));
+    }
     let Identified::Requests(connection) = identified else { return Ok(identified) };
     Ok(Identified::Requests(match connection.caller() {
         Caller::Network { key: Some(key) } if peers.member_with(key).is_some() => {

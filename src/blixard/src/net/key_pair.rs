@@ -132,7 +132,7 @@ pub fn has_signed(key: Key, text: &[u8], signature: &[u8]) -> bool {
 }
 
 /// Writes a file that only this user can read. After a crash, it exists completely or not at all.
-fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(super) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = path.with_extension("new");
     let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
     let mut file = options.open(&unfinished)?;

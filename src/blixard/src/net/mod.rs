@@ -3,6 +3,10 @@
 #[cfg(not(madsim))]
 mod accept;
 #[cfg(not(madsim))]
+mod browsers;
+#[cfg(not(madsim))]
+mod certificate;
+#[cfg(not(madsim))]
 mod connection;
 mod invite;
 pub mod key_pair;
@@ -34,6 +38,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::metrics::Metrics;
 
+#[cfg(not(madsim))]
+pub use browsers::{Visit, Visits};
+#[cfg(not(madsim))]
+pub use certificate::Certificate;
 #[cfg(not(madsim))]
 pub use connection::{Caller, Connection, Origin};
 pub use invite::Invite;

@@ -17,15 +17,16 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_
 use tokio_rustls::rustls::pki_types::{
     CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
 };
-use tokio_rustls::rustls::server::AlwaysResolvesServerRawPublicKeys;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{Acceptor, AlwaysResolvesServerRawPublicKeys};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
     SignatureScheme, version,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, TlsStream};
 
+use super::browsers::{Browsers, is_browser};
 use super::{KeyPair, vm_stream};
 
 /// The encoding of an Ed25519 key, up to its 32 bytes.
@@ -40,6 +41,14 @@ pub struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     vm_connector: TlsConnector,
+    browsers: Option<Browsers>,
+}
+
+/// The caller after a handshake.
+pub(super) enum Greeted<'a> {
+    Key(Key),
+    /// It has proved nothing, and may only reach the dashboard.
+    Browser(&'a Browsers),
 }
 
 impl fmt::Debug for Tls {
@@ -81,6 +90,7 @@ impl Tls {
         let mut vm_client = client.clone();
         vm_client.alpn_protocols = vec![vm_stream::PROTOCOL.to_vec()];
         Ok(Self {
+            browsers: None,
             acceptor: Arc::new(server).into(),
             connector: Arc::new(client).into(),
             vm_connector: Arc::new(vm_client).into(),
@@ -103,6 +113,26 @@ impl Tls {
         let stream = self.acceptor.accept(stream).await?;
         let key = key(stream.get_ref().1.peer_certificates())?;
         Ok((stream.into(), key))
+    }
+
+    /// The same, with a certificate for browsers.
+    pub(super) fn with_browsers(self, browsers: Option<Browsers>) -> Self {
+        Self { browsers, ..self }
+    }
+
+    /// Answers the TLS handshake of a caller with a key, or that of a browser.
+    pub(super) async fn accept_any<S>(&self, stream: S) -> io::Result<(TlsStream<S>, Greeted<'_>)>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let browsers = self.browsers.as_ref().filter(|_| is_browser(&start.client_hello()));
+        if let Some(browsers) = browsers {
+            return Ok((start.into_stream(browsers.config()).await?.into(), Greeted::Browser(browsers)));
+        }
+        let stream = start.into_stream(Arc::clone(self.acceptor.config())).await?;
+        let key = key(stream.get_ref().1.peer_certificates())?;
+        Ok((stream.into(), Greeted::Key(key)))
     }
 
     /// Starts a TLS handshake.

@@ -40,6 +40,9 @@ pub struct Transport {
     pub serve: Serve,
     /// The key that the node proves. A simulated network has none.
     pub key: Option<Arc<KeyPair>>,
+    /// The connections of browsers, if the daemon has a dashboard.
+    #[cfg(not(madsim))]
+    pub visits: Option<super::Visits>,
 }
 
 impl std::fmt::Debug for Transport {
@@ -136,7 +139,7 @@ pub fn connect() -> Connect {
 
 impl Transport {
     /// TCP with an open listener, and the socket for clients on this machine. `runs` has the VMs that other
-    /// members can send here.
+    /// members can send here. Without a `certificate`, browsers are refused.
     ///
     /// # Errors
     /// When the key cannot be used for TLS.
@@ -146,16 +149,19 @@ impl Transport {
         local: Option<super::LocalSocket>,
         key: Arc<KeyPair>,
         runs: Option<crate::hypervisor::run_dir::StateDir>,
+        certificate: Option<super::Certificate>,
     ) -> Result<Self, AnyError> {
         let tls = Tls::new(&key)?;
         let connect = connect(tls.clone());
+        let (browsers, visits) = certificate.map(super::browsers::Browsers::new).unzip();
+        let tls = tls.with_browsers(browsers);
         let serve: Serve = Box::new(|router, peers, shutdown| {
             Box::pin(async move {
                 let connections = super::accept::connections(listener, local, tls, peers, runs)?;
                 Ok(router.serve_with_incoming_shutdown(connections, shutdown).await?)
             })
         });
-        Ok(Self { connect, serve, key: Some(key) })
+        Ok(Self { connect, serve, key: Some(key), visits })
     }
 
     /// The simulated network.

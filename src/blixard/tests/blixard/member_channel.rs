@@ -29,7 +29,7 @@ pub(crate) fn over_tls() -> Connect {
 pub(crate) fn transport(listener: TcpListener) -> Transport {
     let local = LocalSocket::bind(listener.local_addr().expect("bound")).expect("a socket");
     let key = KeyPair::generate().expect("random numbers");
-    Transport::tcp(listener, Some(local), Arc::new(key), None).expect("a key")
+    Transport::tcp(listener, Some(local), Arc::new(key), None, None).expect("a key")
 }
 
 /// An invite for a node, from the member at `peer`, as soon as that has a leader. None if the node

@@ -1,5 +1,6 @@
 //! The `Console` call: connects a client to the console of a VM on its host.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use blixard_node::ids::VmId;
@@ -12,6 +13,7 @@ use blixard_proto::v1::{ConsoleInput, ConsoleOpen, ConsoleOutput};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Status, Streaming};
 
 use super::{CHUNKS_MAX, forwarded_error};
@@ -22,12 +24,15 @@ const OPEN_MAX: Duration = Duration::from_secs(10);
 
 type Sender = mpsc::Sender<Result<ConsoleOutput, Status>>;
 
-pub(super) async fn open(
+/// The messages of a client: a command, or a browser.
+pub(in crate::api) type Input = Pin<Box<dyn Stream<Item = Result<ConsoleInput, Status>> + Send>>;
+
+pub(in crate::api) async fn open(
     api: &Api,
-    mut input: Streaming<ConsoleInput>,
+    mut input: Input,
 ) -> Result<ReceiverStream<Result<ConsoleOutput, Status>>, Status> {
     let permit = api.guests.permit()?;
-    let first = timeout(OPEN_MAX, input.message()).await;
+    let first = timeout(OPEN_MAX, input.try_next()).await;
     let first = first.map_err(|_| Status::deadline_exceeded(format!("no message within {OPEN_MAX:?}")))??;
     let open = first
         .and_then(|first| first.open)
@@ -81,13 +86,13 @@ fn describe(vm: &VmView) -> String {
 
 /// Copies between the client and the VM's host until the host or the client closes its side.
 async fn relay(
-    mut input: Streaming<ConsoleInput>,
+    mut input: Input,
     forward: mpsc::Sender<ConsoleInput>,
     mut output: Streaming<ConsoleOutput>,
     sender: Sender,
 ) {
     let inward = async {
-        while let Ok(Some(more)) = input.message().await {
+        while let Ok(Some(more)) = input.try_next().await {
             if forward.send(ConsoleInput { open: None, ..more }).await.is_err() {
                 break;
             }
@@ -117,7 +122,7 @@ async fn attach(
     api: &Api,
     name: &VmName,
     vm: VmId,
-    input: Streaming<ConsoleInput>,
+    input: Input,
     sender: Sender,
     permit: OwnedSemaphorePermit,
 ) -> Result<(), Status> {

@@ -27,7 +27,7 @@ const VM_POLL: Duration = Duration::from_secs(1);
 
 type Sender = mpsc::Sender<Result<LogsChunk, Status>>;
 
-pub(super) async fn open(
+pub(in crate::api) async fn open(
     api: &Api,
     request: LogsRequest,
 ) -> Result<ReceiverStream<Result<LogsChunk, Status>>, Status> {

@@ -7,8 +7,8 @@
 //! A request is forwarded once at most. A forwarded request has the ID of the VM, and its receiver
 //! only uses its own files and sockets.
 
-mod console;
-mod logs;
+pub(super) mod console;
+pub(super) mod logs;
 mod socket;
 mod tail;
 
@@ -91,7 +91,7 @@ impl GuestService for Services {
     ) -> Result<Answer<Self::ConsoleStream>, Status> {
         let api = self.api(&request);
         api.require(UserRole::Operator).await?;
-        let output = console::open(&api, request.into_inner()).await?;
+        let output = console::open(&api, Box::pin(request.into_inner())).await?;
         Ok(Answer::new(while_permitted(api, output)))
     }
 }
@@ -127,7 +127,7 @@ pub(super) fn while_permitted<T: Send + 'static>(
     Box::pin(ReceiverStream::new(receiver))
 }
 
-fn is_refusal(status: &Status) -> bool {
+pub(super) fn is_refusal(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
 }
 

@@ -14,8 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tonic::{Status, Streaming};
+use tokio_stream::StreamExt as _;
+use tonic::Status;
 
+use super::console::Input;
 use super::tail::newest_run;
 use crate::api::Api;
 use crate::hypervisor::run_dir::StateDir;
@@ -78,12 +80,12 @@ async fn connect_to(path: &Path) -> io::Result<UnixStream> {
 /// Copies between the client and the VM until one of them closes its side.
 pub(super) async fn serve(
     socket: UnixStream,
-    mut input: Streaming<ConsoleInput>,
+    mut input: Input,
     sender: mpsc::Sender<Result<ConsoleOutput, Status>>,
 ) {
     let (mut from, mut to) = socket.into_split();
     let inward = async {
-        while let Ok(Some(ConsoleInput { data, end, .. })) = input.message().await {
+        while let Ok(Some(ConsoleInput { data, end, .. })) = input.try_next().await {
             if to.write_all(&data).await.is_err() {
                 // The VM has closed its side. Wait until `outward` has read the last output.
                 return std::future::pending().await;

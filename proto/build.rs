@@ -21,6 +21,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".blixard.v1.LogsChunk",
             ".blixard.v1.ConsoleInput",
             ".blixard.v1.ConsoleOutput",
+            ".blixard.v1.SshInput",
+            ".blixard.v1.SshOutput",
             ".blixard.v1.ExportChunk",
             ".blixard.v1.ImportInput",
         ])

@@ -5,8 +5,9 @@
 #
 # Writes `vmlinuz` and `initrd` to DIR (default target/debian-kernel). The guest prints SMOKE-READY,
 # and powers off when its power button is pressed. If it has a disk, it also fills that with zeros and
-# prints SMOKE-WRITTEN with the result. Installs nothing and needs no root. Without apt
-# or network, it says so and succeeds.
+# prints SMOKE-WRITTEN with the result. With `serve=1` on its command line, it runs SSH and HTTP
+# servers, echoes TCP port 7, and reports its memory on port 11. Installs nothing and needs no root.
+# Without apt or network, it says so and succeeds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 to=$(realpath -m "${1:-${CARGO_TARGET_DIR:-target}/debian-kernel}")
@@ -22,8 +23,9 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 kernel=$(apt-cache depends linux-image-cloud-amd64 2>/dev/null | sed -n 's/.*Depends: \(linux-image-[0-9].*\)/\1/p' | head -n 1)
+dropbear=(dropbear-bin libtomcrypt1 libtommath1)
 options=(-qq -o Acquire::Retries=1 -o Acquire::http::Timeout=20)
-if [ -z "$kernel" ] || ! apt-get "${options[@]}" download "$kernel" busybox-static >/dev/null 2>&1; then
+if [ -z "$kernel" ] || ! apt-get "${options[@]}" download "$kernel" busybox-static "${dropbear[@]}" >/dev/null 2>&1; then
     echo "debian_kernel: ${kernel:-linux-image-cloud-amd64} cannot be downloaded (offline, or no package list?): the test with a Linux guest will be skipped"
     exit 0
 fi
@@ -35,11 +37,18 @@ modules=$(echo root/lib/modules/*)
 
 # Modules in loading order. The machine `microvm` needs virtio_mmio.
 mkdir -p ramdisk/{bin,dev,proc,sys,modules}
-order=(virtio_ring virtio virtio_mmio virtio_blk failover net_failover virtio_net evdev button)
+order=(virtio_ring virtio virtio_mmio virtio_pci_{legacy,modern}_dev virtio_pci virtio_blk failover
+    net_failover virtio_net virtio_balloon evdev button)
 for module in "${order[@]}"; do
     find "$modules" -name "$module.ko*" -exec cp {} ramdisk/modules/ \;
 done
 cp "$busybox" ramdisk/bin/busybox
+mkdir ramdisk/lib ramdisk/lib64
+libraries=$work/root/usr/lib/x86_64-linux-gnu
+cp root/usr/sbin/dropbear ramdisk/bin/
+LD_LIBRARY_PATH=$libraries ldd ramdisk/bin/dropbear | awk '$2 == "=>" { print $3 }' | xargs cp -t ramdisk/lib
+cp /lib64/ld-linux-x86-64.so.2 ramdisk/lib64/
+LD_LIBRARY_PATH=$libraries root/usr/bin/dropbearkey -t ed25519 -f ramdisk/host_key >/dev/null 2>&1
 cat >ramdisk/init <<INIT
 #!/bin/busybox sh
 /bin/busybox mount -t devtmpfs dev /dev
@@ -48,7 +57,13 @@ cat >ramdisk/init <<INIT
 for module in ${order[*]}; do
     [ -e /modules/\$module.ko ] && /bin/busybox insmod /modules/\$module.ko
 done
-if [ -b /dev/vda ]; then
+if [ -n "\$serve" ]; then
+    /bin/busybox ifconfig eth0 10.0.2.15 netmask 255.255.255.0
+    /bin/busybox httpd -h /
+    /bin/busybox nc -ll -p 7 -e /bin/busybox cat &
+    /bin/busybox nc -ll -p 11 -e /bin/busybox cat /proc/meminfo &
+    /bin/dropbear -r /host_key
+elif [ -b /dev/vda ]; then
     mib=\$((\$(/bin/busybox cat /sys/block/vda/size) / 2048))
     (/bin/busybox dd if=/dev/zero of=/dev/vda bs=1M count=\$mib conv=fsync; echo "SMOKE-WRITTEN \$?") &
 fi

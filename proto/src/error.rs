@@ -156,6 +156,12 @@ pub fn refusal(grpc_code: Code, code: &str, message: String) -> Status {
     )
 }
 
+/// The same for a call that may have had an effect.
+#[must_use]
+pub fn failure(grpc_code: Code, code: &str, message: String) -> Status {
+    with_detail(grpc_code, ErrorDetail { code: code.into(), message, ..ErrorDetail::default() })
+}
+
 /// The gRPC status for an invalid message.
 #[must_use]
 pub fn bad_message(error: &BadMessage) -> Status {

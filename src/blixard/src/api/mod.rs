@@ -47,6 +47,8 @@ use crate::mailbox::NodeHandle;
 use crate::net::{AnyError, Connect, KeyPair, Peers, Router};
 #[cfg(not(madsim))]
 use budget::Budgeted;
+#[cfg(not(madsim))]
+pub(crate) use guest::exec::EXEC_LEN_MAX;
 use refusals::Refusals;
 use sessions::Pool;
 

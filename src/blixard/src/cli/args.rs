@@ -140,6 +140,8 @@ pub(super) enum VmCommand {
     /// Connect to the serial console of a VM
     #[command(after_help = CONSOLE_HELP, mut_arg("name", required))]
     Console(Console),
+    /// Run a command in a VM
+    Exec(super::exec::ExecArgs),
 }
 
 /// Makes the names of VMs mandatory, as arguments or with `--name`.

@@ -187,7 +187,7 @@ fn read_input() -> mpsc::Receiver<Vec<u8>> {
 }
 
 /// Ready at a signal that would end the process while the terminal is in raw mode.
-fn signalled() -> io::Result<impl Future<Output = ()>> {
+pub(super) fn signalled() -> io::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -18,6 +18,7 @@ mod disk_server;
 mod doctor;
 mod error;
 mod events;
+mod exec;
 mod hints;
 mod host;
 mod leaderless;
@@ -33,6 +34,7 @@ mod ports;
 mod rebalance;
 mod recovery;
 mod source;
+mod ssh_tunnel;
 mod state_folder;
 mod update;
 mod view;
@@ -68,6 +70,14 @@ enum Command {
     Node(Box<node::NodeArgs>),
     /// Create, run, change and inspect VMs
     Vm(args::VmArgs),
+    /// Run a command in a VM
+    Exec(exec::Alone<exec::ExecArgs>),
+    /// Open a shell in a VM
+    Ssh(exec::Alone<exec::SshArgs>),
+    /// Copy files into a VM, or out of it
+    Cp(exec::Alone<exec::CpArgs>),
+    #[command(hide = true)]
+    SshProxy,
     /// Empty hosts before you work on them
     Host(args::HostArgs),
     /// Show why a VM is where it is, what it waits for, and what happened to it
@@ -105,6 +115,13 @@ pub fn run() -> ExitCode {
     });
     match cli.command {
         Command::Node(args) => node::run(*args),
+        Command::Exec(exec::Alone { own, client })
+        | Command::Vm(args::VmArgs { command: args::VmCommand::Exec(own), client }) => {
+            exec::exec(&own, &client)
+        }
+        Command::Ssh(args) => exec::ssh(&args.own, &args.client),
+        Command::Cp(args) => exec::cp(&args.own, &args.client),
+        Command::SshProxy => ssh_tunnel::proxy(),
         Command::Vm(args) => block_on(async {
             match connect(&args.client).await {
                 Ok((client, output, wait)) => vm::run(args.command, client, output, wait).await,

@@ -295,6 +295,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     };
     let metrics = args.metrics.open(paths).await;
     let volumes = Copies::new(runs.clone(), id);
+    let guests_dir = runs.root().to_owned();
     let parts = Parts {
         clock: NotedClock { clock: HostClock, vitals },
         open_disk: move || Ok(disk),
@@ -320,7 +321,8 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
                 discovery::monitor(discovery, node.clone(), peers.clone()).await;
             }
         };
-        tokio::join!(serve_metrics, discover);
+        let guests = hypervisor::guests::upkeep::run(node.guests(), guests_dir, node.sink());
+        tokio::join!(serve_metrics, discover, guests);
     };
     let ended = daemon::run_with(config, parts, beside, shutdown).await;
     let ended = ended.map_err(|error| match error.code() {

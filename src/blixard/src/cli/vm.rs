@@ -95,6 +95,7 @@ pub(super) async fn run(command: VmCommand, mut client: Client, output: Output, 
         VmCommand::Logs(args) => {
             (args.vm.get(), logs::run(args, client, output).await.map_err(|error| error.of_read(args.stale)))
         }
+        VmCommand::Exec(_) => unreachable!("it has exit codes of its own"),
         VmCommand::Console(args) => {
             let result = console::run(args, client, output).await;
             (args.vm.get(), result.map_err(|error| error.of_read(args.stale)))

@@ -146,6 +146,7 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
         },
     };
     spec.validate().map_err(|reason| file.error("", reason))?;
+    crate::hypervisor::guests::check(&spec).map_err(|reason| file.error("", reason))?;
     Ok(VmFile { name: keys.name, spec })
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use blixard_node::hypervisor::{HypervisorError, REASON_LEN_MAX, Run};
+use blixard_node::secrets::Secret;
 use blixard_node::spec::{VmName, VmSpec};
 
 use super::run_dir::Plan;
@@ -80,6 +81,11 @@ pub trait Backend: Send + Sync + 'static {
     /// The same for a VM that comes from another host while it runs. It must not continue by itself.
     fn plan_receiver(&self, vm: Vm<'_>) -> Result<Plan, String> {
         Err(format!("{} cannot receive running VMs: move it without --live", vm.spec.hypervisor))
+    }
+
+    /// Files that contain secrets, by name. They lie in [`Vm::secrets`] while the VM runs. Must not block.
+    fn secret_files(&self, _vm: Vm<'_>) -> Result<BTreeMap<String, Secret>, String> {
+        Ok(BTreeMap::new())
     }
 
     /// Removes what [`Backend::prepare`] keeps for the VM. Only called while the VM does not run.

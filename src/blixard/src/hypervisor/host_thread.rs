@@ -235,6 +235,7 @@ impl HostThread {
         let volumes = volumes.map_err(|error| prepare_error(format!("cannot lock its volumes: {error}")))?;
         let _volumes = volumes.ok_or_else(|| prepare_error(LOCKED.into()))?;
         let plan = plan(backend, vm).map_err(prepare_error)?;
+        let secrets = super::secrets::of_run(backend, vm).map_err(prepare_error)?;
         if let Err(reason) = backend.refuse_new() {
             if !self.earlier.iter().any(|(vm, earlier)| *vm == run.vm && *earlier == plan) {
                 return Err(prepare_error(reason));
@@ -251,7 +252,7 @@ impl HostThread {
             let _ = fs::remove_file(self.state.lock_path(run));
             return Err(HypervisorError::DeadlinePassed);
         }
-        if let Err(error) = self.secrets.write(run, &vm.spec.secrets) {
+        if let Err(error) = self.secrets.write(run, &secrets) {
             self.secrets.remove(run);
             let _ = fs::remove_file(self.state.lock_path(run));
             return Err(start_error("cannot give the VM its secrets", error));

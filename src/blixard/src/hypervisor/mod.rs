@@ -14,6 +14,7 @@ mod cleanup;
 pub mod cloud_hypervisor;
 pub mod copies;
 pub mod disks;
+pub mod guests;
 mod host_thread;
 pub mod images;
 pub mod live_moves;

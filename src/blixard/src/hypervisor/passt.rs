@@ -74,9 +74,9 @@ pub fn start(command: &[String], token: &str) -> Result<OwnedFd, String> {
     }
 }
 
-/// Ensures that the next program of this process inherits the connection as [`VM_FD`].
-pub fn pass_on(vm: OwnedFd) -> Result<OwnedFd, String> {
-    let vm = fcntl_dupfd_cloexec(vm, VM_FD).and_then(|vm| fcntl_setfd(&vm, FdFlags::empty()).map(|()| vm));
+/// Ensures that the next program of this process inherits the connection as `fd`.
+pub fn pass_on(vm: OwnedFd, fd: i32) -> Result<OwnedFd, String> {
+    let vm = fcntl_dupfd_cloexec(vm, fd).and_then(|vm| fcntl_setfd(&vm, FdFlags::empty()).map(|()| vm));
     let vm = vm.map_err(|error| format!("cannot pass on its network: {error}"))?;
-    if vm.as_raw_fd() == VM_FD { Ok(vm) } else { Err(format!("file descriptor {VM_FD} is in use")) }
+    if vm.as_raw_fd() == fd { Ok(vm) } else { Err(format!("file descriptor {fd} is in use")) }
 }

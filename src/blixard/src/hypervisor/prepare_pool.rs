@@ -187,6 +187,7 @@ impl Shared {
         match task.kind {
             Kind::Prepare => {
                 let backend = backend::find(&self.backends, &task.spec.hypervisor)?;
+                super::guests::check(&task.spec).map_err(prepare_error)?;
                 let artifact = backend.prepare(task.vm()).map_err(prepare_error)?;
                 let schedule = payload::schedule(&task.spec.payload);
                 schedule

@@ -32,6 +32,7 @@ use blixard_node::hypervisor::Run;
 use blixard_node::spec::VmName;
 use serde::{Deserialize, Serialize};
 
+use super::guests::gateway::GatewayPlan;
 use super::supervisor_protocol::{Ended, RunKey};
 
 /// Format of [`Record`]. A supervisor refuses other formats.
@@ -77,6 +78,9 @@ pub struct Plan {
     /// commands in `after` run.
     #[serde(default)]
     pub before: Vec<Vec<String>>,
+    /// The gateway between the VM and its network, which serves the forwarded ports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<GatewayPlan>,
     /// Commands that run as long as the VM, such as a file server. They start before it.
     #[serde(default)]
     pub beside: Vec<Vec<String>>,

@@ -12,6 +12,18 @@ use std::path::{Path, PathBuf};
 use blixard_node::hypervisor::Run;
 use blixard_node::secrets::Secrets;
 
+use super::backend::{Backend, Vm};
+
+/// The files that a run gets: the secrets of the VM without its identity, and those of its backend.
+pub(super) fn of_run(backend: &dyn Backend, vm: Vm<'_>) -> Result<Secrets, String> {
+    let mut secrets = vm.spec.secrets.clone();
+    if let Secrets::Open(files) = &mut secrets {
+        files.remove(Secrets::IDENTITY);
+        files.extend(backend.secret_files(vm)?);
+    }
+    Ok(secrets)
+}
+
 /// The folders of all runs of one daemon.
 #[derive(Clone, Debug)]
 pub(super) struct SecretFiles {

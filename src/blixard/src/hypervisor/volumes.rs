@@ -158,6 +158,12 @@ pub(super) fn path(folder: &Path, disk: &Disk) -> PathBuf {
 /// The socket of the QEMU guest agent, in the folder of a VM.
 pub(super) const AGENT_SOCKET: &str = "agent.sock";
 
+/// The socket of the VM's gateway.
+pub(super) const GATEWAY_SOCKET: &str = "gateway.sock";
+
+/// QEMU's monitor for the memory balloon. A copy keeps the other one busy for minutes.
+pub(super) const BALLOON_SOCKET: &str = "balloon.sock";
+
 /// A socket of QEMU's machine protocol (QMP), in the folder of a VM. Only for copies of its disks and
 /// its memory.
 pub(super) const MONITOR_SOCKET: &str = "monitor.sock";

@@ -22,8 +22,9 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, getpid, getppid, pidfd_open, set_parent_process_death_signal,
 };
 
+use crate::hypervisor::guests::gateway;
 use crate::hypervisor::passt;
-use crate::hypervisor::run_dir::{Control, Plan, RunDir, TOKEN_VAR};
+use crate::hypervisor::run_dir::{Control, Plan, Record, RunDir, TOKEN_VAR};
 
 /// File descriptor of a program's control connection.
 const CONTROL_FD: i32 = 3;
@@ -227,6 +228,16 @@ pub(super) fn become_program(dir: &Path, parent: &str, role: &str, deadline: &st
     reason
 }
 
+/// Starts the programs that connect the VM to the network. Returns the files that the VM inherits.
+fn start_network(dir: &Path, record: &Record) -> Result<Vec<OwnedFd>, String> {
+    let plan = &record.plan;
+    let passt = plan.network.as_ref().map(|command| passt::start(command, &record.token)).transpose()?;
+    if plan.gateway.is_some() {
+        return gateway::start(dir, passt);
+    }
+    passt.into_iter().map(|connection| passt::pass_on(connection, passt::VM_FD)).collect()
+}
+
 fn exec(dir: &Path, parent: &str, role: &str, deadline: &str, input: Option<OwnedFd>) -> String {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return format!("the kernel cannot kill it together with the supervisor: {error}");
@@ -250,14 +261,9 @@ fn exec(dir: &Path, parent: &str, role: &str, deadline: &str, input: Option<Owne
         return "the deadline has passed".into();
     }
     // Kept open until `exec`.
-    let _network = match &record.plan.network {
-        Some(network) if role == Role::Main.to_arg() => {
-            match passt::start(network, &record.token).and_then(passt::pass_on) {
-                Ok(connection) => Some(connection),
-                Err(reason) => return reason,
-            }
-        }
-        _ => None,
+    let _network = match (role == Role::Main.to_arg()).then(|| start_network(dir, &record)).transpose() {
+        Ok(files) => files,
+        Err(reason) => return reason,
     };
     let error = Command::new(program)
         .args(args)

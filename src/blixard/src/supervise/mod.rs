@@ -20,6 +20,7 @@ mod console;
 mod control;
 mod daemon_connections;
 mod freeze;
+mod gateway;
 mod output_files;
 pub(crate) mod process_tree;
 mod supervisor;
@@ -40,6 +41,9 @@ pub const SUBCOMMAND: &str = "supervise";
 /// Option that runs only the cleanup commands of a run whose supervisor was killed.
 pub(crate) const CLEAN: &str = "--clean";
 
+/// Option that runs the gateway of a run.
+pub(crate) const GATEWAY: &str = "--gateway";
+
 /// Runs the supervisor if the arguments are `supervise --dir DIR`. With `--guest PARENT ROLE
 /// DEADLINE`, the process becomes a program of the run. Only the daemon and the supervisor use
 /// these arguments.
@@ -53,6 +57,7 @@ pub fn run_if_asked(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode
     let result = match args[..] {
         ["--dir", dir] => supervisor::run(Path::new(dir), false),
         ["--dir", dir, CLEAN] => supervisor::run(Path::new(dir), true),
+        ["--dir", dir, GATEWAY] => gateway::run(Path::new(dir)).map_err(|error| error.to_string()),
         ["--dir", dir, "--guest", parent, role, deadline] => {
             Err(child::become_program(Path::new(dir), parent, role, deadline))
         }

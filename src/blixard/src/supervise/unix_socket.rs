@@ -22,7 +22,7 @@ pub(crate) fn connect(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
 }
 
 /// Creates a socket at `path` that only this user can connect to.
-pub(super) fn listen(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
+pub(crate) fn listen(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
     with_address(path, |address| {
         let socket = new_socket(kind)?;
         let old_mask = umask(Mode::from_raw_mode(0o177));

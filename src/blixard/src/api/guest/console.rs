@@ -20,7 +20,7 @@ use super::{CHUNKS_MAX, forwarded_error};
 use crate::api::{Api, vm_name};
 
 /// How long a client may take to send the first message, which names the VM.
-const OPEN_MAX: Duration = Duration::from_secs(10);
+pub(super) const OPEN_MAX: Duration = Duration::from_secs(10);
 
 type Sender = mpsc::Sender<Result<ConsoleOutput, Status>>;
 
@@ -72,7 +72,7 @@ fn may_have_guest(phase: Phase) -> bool {
 }
 
 /// The state of a VM that has no console, and how to start it.
-fn describe(vm: &VmView) -> String {
+pub(super) fn describe(vm: &VmView) -> String {
     let why = if vm.reason.is_empty() { String::new() } else { format!(" ({})", vm.reason) };
     let can_start =
         matches!((vm.wanted, vm.phase), (Wanted::Stopped, Phase::Stopped) | (Wanted::Running, Phase::Exited));

@@ -1,4 +1,4 @@
-//! The `GuestService` of the gRPC interface: the output and consoles of VMs.
+//! The `GuestService` of the gRPC interface: the output and consoles of VMs, and the ways into them.
 //!
 //! ```text
 //! client ──▶ any member ── finds the VM's host ──▶ that host ──▶ files and sockets of the VM's run
@@ -8,8 +8,11 @@
 //! only uses its own files and sockets.
 
 pub(super) mod console;
+pub(super) mod exec;
+mod inside;
 pub(super) mod logs;
 mod socket;
+mod ssh;
 mod tail;
 
 use std::error::Error as _;
@@ -24,9 +27,11 @@ use blixard_node::request::{Consistency, Read, Response, VmView};
 use blixard_node::spec::VmName;
 use blixard_proto::error::{GuestError, status};
 use blixard_proto::v1::guest_service_server::GuestService;
-use blixard_proto::v1::{ConsoleInput, ConsoleOutput, LogsChunk, LogsRequest};
+use blixard_proto::v1::{
+    ConsoleInput, ConsoleOutput, ExecRequest, ExecResponse, LogsChunk, LogsRequest, SshInput, SshOutput,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::interval;
+use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::transport::Channel;
@@ -77,6 +82,7 @@ impl Guests {
 impl GuestService for Services {
     type LogsStream = Output<LogsChunk>;
     type ConsoleStream = Output<ConsoleOutput>;
+    type SshStream = Output<SshOutput>;
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Answer<Self::LogsStream>, Status> {
         let api = self.api(&request);
@@ -94,6 +100,22 @@ impl GuestService for Services {
         let output = console::open(&api, Box::pin(request.into_inner())).await?;
         Ok(Answer::new(while_permitted(api, output)))
     }
+
+    async fn ssh(&self, request: Request<Streaming<SshInput>>) -> Result<Answer<Self::SshStream>, Status> {
+        let api = self.api(&request);
+        api.require(UserRole::Operator).await?;
+        let output = ssh::open(&api, request.into_inner()).await?;
+        Ok(Answer::new(while_permitted(api, output)))
+    }
+
+    async fn exec(&self, request: Request<ExecRequest>) -> Result<Answer<ExecResponse>, Status> {
+        let api = self.api(&request);
+        api.require(UserRole::Operator).await?;
+        tokio::select! {
+            result = exec::run(&api, request.into_inner()) => result.map(Answer::new),
+            refusal = role_lost(&api) => Err(refusal),
+        }
+    }
 }
 
 /// Ends the stream of a person who has lost the role for it.
@@ -106,25 +128,35 @@ pub(super) fn while_permitted<T: Send + 'static>(
     }
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        let mut checks = interval(PERMISSION_CHECK);
-        loop {
-            let item = tokio::select! {
-                item = stream.next() => item,
-                () = sender.closed() => None,
-                _ = checks.tick() => match api.require(UserRole::Operator).await {
-                    // Without a leader, nobody can have taken the role away.
-                    Err(status) if is_refusal(&status) => Some(Err(status)),
-                    _ => continue,
-                },
-            };
-            let Some(item) = item else { return };
-            let ends = item.is_err();
-            if sender.send(item).await.is_err() || ends {
-                return;
+        let copy = async {
+            while let Some(item) = stream.next().await {
+                let ends = item.is_err();
+                if sender.send(item).await.is_err() || ends {
+                    return;
+                }
             }
-        }
+        };
+        let refusal = tokio::select! {
+            () = copy => return,
+            () = sender.closed() => return,
+            refusal = role_lost(&api) => refusal,
+        };
+        // First, because a person who does not read could otherwise go on writing.
+        drop(stream);
+        let _ = sender.send(Err(refusal)).await;
     });
     Box::pin(ReceiverStream::new(receiver))
+}
+
+/// Ready when the caller is no operator any more.
+async fn role_lost(api: &Api) -> Status {
+    loop {
+        sleep(PERMISSION_CHECK).await;
+        // Without a leader, nobody can have taken the role away.
+        if let Some(refusal) = api.require(UserRole::Operator).await.err().filter(is_refusal) {
+            return refusal;
+        }
+    }
 }
 
 pub(super) fn is_refusal(status: &Status) -> bool {

@@ -7,13 +7,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 use tracing::warn;
 
 use super::draft::{self, Draft};
-use super::json_socket::JsonSocket;
+use crate::hypervisor::guests::agent::Agent;
 use crate::hypervisor::volumes::AGENT_SOCKET;
 
 /// How long an agent may take to say that it is there.
@@ -39,7 +39,7 @@ impl FrozenGuest {
     /// Freezes the guest of the VM with this folder. `None` if no agent does that.
     pub(super) fn freeze(volumes: &Path, folder: &Path) -> io::Result<Option<Self>> {
         let socket = folder.join(AGENT_SOCKET);
-        let Ok(mut agent) = connect(&socket) else { return Ok(None) };
+        let Ok(agent) = Agent::connect(&socket, SYNC_MAX) else { return Ok(None) };
         let record = Draft::new(volumes)?;
         fs::write(record.path().join(RECORD), socket.display().to_string())?;
         let guest = Self { socket, _record: record };
@@ -62,8 +62,8 @@ impl Drop for FrozenGuest {
 
 fn thaw(socket: &Path) {
     for _ in 0..THAWS_MAX {
-        let thawed =
-            connect(socket).and_then(|mut agent| agent.ask("guest-fsfreeze-thaw", &json!({}), FREEZE_MAX));
+        let thawed = Agent::connect(socket, SYNC_MAX)
+            .and_then(|agent| agent.ask("guest-fsfreeze-thaw", &json!({}), FREEZE_MAX));
         match thawed {
             Ok(_) => return,
             // The VM has ended.
@@ -89,18 +89,6 @@ pub(super) fn thaw_all(volumes: &Path) {
     }
 }
 
-/// Connects to the agent of a guest, if one answers.
-fn connect(socket: &Path) -> io::Result<JsonSocket> {
-    let mut agent = JsonSocket::connect(socket)?;
-    let until = Instant::now() + SYNC_MAX;
-    // The agent may still send answers to an earlier client. This one begins with a byte that they do not
-    // contain (QEMU, `qga/qapi-schema.json`).
-    agent.send(b"\xff{\"execute\":\"guest-sync-delimited\",\"arguments\":{\"id\":1}}\n", SYNC_MAX)?;
-    agent.read_to(0xff, until)?;
-    agent.answer(until)?;
-    Ok(agent)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead as _, BufReader, Write as _};
@@ -121,12 +109,12 @@ mod tests {
                     let text = String::from_utf8_lossy(&line).into_owned();
                     let command = text.split("\"execute\":\"").nth(1).unwrap_or_default();
                     let command = command.split('"').next().unwrap_or_default().to_owned();
-                    let answer: &[u8] = if command.starts_with("guest-sync") {
-                        b"{\"return\": 4}\n\xff{\"return\": 1}\n"
-                    } else {
-                        b"{\"return\": 2}\n"
-                    };
-                    let _ = (&stream).write_all(answer);
+                    let id: String = text.matches(char::is_numeric).collect();
+                    if command.starts_with("guest-sync") {
+                        // Answers to earlier clients.
+                        let _ = (&stream).write_all(b"{\"return\": 4}\n\xff{\"return\": 1}\n\xff");
+                    }
+                    let _ = writeln!(&stream, "{{\"return\": {id:0>1}}}");
                     let _ = sender.send(command);
                     line.clear();
                 }

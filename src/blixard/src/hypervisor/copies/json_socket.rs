@@ -16,28 +16,38 @@ use crate::supervise::unix_socket;
 const LINE_LEN_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
-pub(super) struct JsonSocket(BufReader<UnixStream>);
+pub(in crate::hypervisor) struct JsonSocket(BufReader<UnixStream>);
 
 impl JsonSocket {
-    pub(super) fn connect(path: &Path) -> io::Result<Self> {
+    pub(in crate::hypervisor) fn connect(path: &Path) -> io::Result<Self> {
         let stream = UnixStream::from(unix_socket::connect(path, SocketType::STREAM)?);
         stream.set_nonblocking(false)?;
         Ok(Self(BufReader::new(stream)))
     }
 
-    pub(super) fn ask(&mut self, command: &str, arguments: &Value, time: Duration) -> io::Result<Value> {
+    pub(in crate::hypervisor) fn ask(
+        &mut self,
+        command: &str,
+        arguments: &Value,
+        time: Duration,
+    ) -> io::Result<Value> {
         let until = Instant::now() + time;
         self.send(format!("{}\n", json!({ "execute": command, "arguments": arguments })).as_bytes(), time)?;
         self.answer(until)
     }
 
-    pub(super) fn send(&mut self, line: &[u8], time: Duration) -> io::Result<()> {
+    pub(in crate::hypervisor) fn send(&mut self, line: &[u8], time: Duration) -> io::Result<()> {
         self.0.get_ref().set_write_timeout(Some(time))?;
         self.0.get_mut().write_all(line)
     }
 
     /// Gives QEMU an open file, which later commands can name.
-    pub(super) fn give(&mut self, name: &str, file: BorrowedFd<'_>, time: Duration) -> io::Result<()> {
+    pub(in crate::hypervisor) fn give(
+        &mut self,
+        name: &str,
+        file: BorrowedFd<'_>,
+        time: Duration,
+    ) -> io::Result<()> {
         let line = format!("{}\n", json!({ "execute": "getfd", "arguments": { "fdname": name } }));
         let files = [file];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -49,7 +59,7 @@ impl JsonSocket {
     }
 
     /// The next answer. Skips events.
-    pub(super) fn answer(&mut self, until: Instant) -> io::Result<Value> {
+    pub(in crate::hypervisor) fn answer(&mut self, until: Instant) -> io::Result<Value> {
         loop {
             let mut line: Value = serde_json::from_slice(&self.read_to(b'\n', until)?)?;
             if let Some(value) = line.get_mut("return") {
@@ -61,12 +71,25 @@ impl JsonSocket {
         }
     }
 
+    /// Drops everything up to this byte, such as the rest of a line that was too long.
+    pub(in crate::hypervisor) fn skip_to(&mut self, end: u8, until: Instant) -> io::Result<()> {
+        loop {
+            match self.read_to(end, until) {
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {}
+                read => return read.map(drop),
+            }
+        }
+    }
+
     /// Reads up to this byte.
-    pub(super) fn read_to(&mut self, end: u8, until: Instant) -> io::Result<Vec<u8>> {
+    fn read_to(&mut self, end: u8, until: Instant) -> io::Result<Vec<u8>> {
         let mut read = Vec::new();
         while read.last() != Some(&end) {
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || read.len() > LINE_LEN_MAX {
+            if read.len() > LINE_LEN_MAX {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+            if left.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             self.0.get_ref().set_read_timeout(Some(left))?;

@@ -21,7 +21,7 @@ mod error;
 mod export;
 mod fetch;
 mod guest_agent;
-mod json_socket;
+pub(super) mod json_socket;
 mod known_blocks;
 pub(super) mod paused_vm;
 mod qemu_backup;

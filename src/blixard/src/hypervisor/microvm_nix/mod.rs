@@ -219,6 +219,7 @@ impl Backend for MicrovmNix {
         let workdir = self.workdir(vm.name);
         let (script, network) = connect(&runner, vm.name)?;
         Ok(Plan {
+            gateway: None,
             command: runner.command(script),
             env: vm.env(),
             control: runner.control(&workdir),

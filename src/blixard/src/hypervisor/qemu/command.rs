@@ -1,14 +1,14 @@
 //! QEMU's command line.
 
-use std::net::IpAddr;
 use std::path::Path;
 
-use blixard_node::spec::Port;
+use blixard_node::secrets::Secrets;
 use serde_json::json;
 
 use super::kvm_probe::Accel;
 use super::spec::{Network, QemuSpec};
 use crate::hypervisor::backend::Vm;
+use crate::hypervisor::guests::{cloud_init, gateway};
 use crate::hypervisor::network::mac_address;
 use crate::hypervisor::pools::SharedDisks;
 use crate::hypervisor::run_dir::QmpCommand;
@@ -89,6 +89,11 @@ impl Machine<'_> {
             let node = blockdev["node-name"].as_str().unwrap_or_default();
             add("-device", self.disk_device(node, &disk.volume));
         }
+        if spec.cloud_init.is_some() {
+            let file = escaped(&self.vm.secrets.join(cloud_init::FILE).display().to_string());
+            add("-drive", format!("id=cidata,if=none,file={file},format=raw,readonly=on"));
+            add("-device", self.disk_device("cidata", "CIDATA"));
+        }
         let listen = |id: &str, name: &str| {
             let path = escaped(&super::socket(self.volumes, name).ok()?.display().to_string());
             Some(format!("socket,id={id},path={path},server=on,wait=off"))
@@ -104,12 +109,20 @@ impl Machine<'_> {
             add("-device", format!("virtio-serial-{}", self.bus()));
             add("-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0".into());
         }
+        if let Some(socket) =
+            self.vm.spec.balloon_mib.and_then(|_| listen("balloon", volumes::BALLOON_SOCKET))
+        {
+            add("-chardev", socket);
+            add("-mon", "chardev=balloon,mode=control".into());
+            add("-device", format!("virtio-balloon-{},deflate-on-oom=on", self.bus()));
+        }
+        self.own_user_network().into_iter().flatten().for_each(|netdev| add("-netdev", netdev));
         if let Some(network) = self.network() {
             add("-netdev", network);
             let mac = spec.mac.clone().unwrap_or_else(|| mac_address(self.vm.name));
             add("-device", format!("virtio-net-{},netdev=net0,mac={mac}", self.bus()));
         }
-        for name in self.vm.spec.secrets.names() {
+        for name in self.vm.spec.secrets.names().filter(|name| *name != Secrets::IDENTITY) {
             let file = escaped(&self.vm.secrets.join(name).display().to_string());
             // Guests with systemd take these as credentials.
             add("-fw_cfg", format!("name=opt/io.systemd.credentials/{name},file={file}"));
@@ -140,26 +153,24 @@ impl Machine<'_> {
         if matches!(self.machine(), "microvm" | "virt") { "device" } else { "pci" }
     }
 
+    /// QEMU's own user network, in the place of `passt`. A hub connects it to the gateway.
+    fn own_user_network(&self) -> Option<[String; 4]> {
+        let restrict = if self.spec.allow_host_loopback { "" } else { ",restrict=on" };
+        (self.spec.network.has_user_nic() && !self.passt).then(|| {
+            [
+                format!("user,id=user{restrict}"),
+                format!("socket,id=gateway,fd={}", gateway::USER_NETWORK_FD),
+                "hubport,id=to-user,hubid=0,netdev=user".into(),
+                "hubport,id=to-gateway,hubid=0,netdev=gateway".into(),
+            ]
+        })
+    }
+
     fn network(&self) -> Option<String> {
         let interface = self.spec.interface.as_deref().unwrap_or_default();
         match self.spec.network {
             Network::None => None,
-            Network::User | Network::Private if self.passt => {
-                Some(format!("socket,id=net0,fd={}", passt::VM_FD))
-            }
-            Network::User | Network::Private => {
-                let listen = match self.spec.listen() {
-                    IpAddr::V4(ip) => ip.to_string(),
-                    IpAddr::V6(ip) => format!("[{ip}]"),
-                };
-                let forward = |Port { protocol, host, guest }: &Port| {
-                    format!(",hostfwd={protocol}:{listen}:{host}-:{guest}")
-                };
-                let forwards: String = self.vm.spec.ports.iter().map(forward).collect();
-                // Forwarded ports work nevertheless.
-                let restrict = if self.spec.allow_host_loopback { "" } else { ",restrict=on" };
-                Some(format!("user,id=net0{restrict}{forwards}"))
-            }
+            Network::User | Network::Private => Some(format!("socket,id=net0,fd={}", passt::VM_FD)),
             Network::Tap => Some(format!("tap,id=net0,ifname={interface},script=no,downscript=no")),
             Network::Bridge => Some(format!("bridge,id=net0,br={interface}")),
         }
@@ -201,7 +212,7 @@ fn escaped(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use blixard_node::spec::{Protocol, VmName};
+    use blixard_node::spec::{Port, Protocol, VmName};
     use expect_test::{Expect, expect};
 
     use super::*;
@@ -309,7 +320,11 @@ mod tests {
                 -chardev socket,id=agent,path=/v,,1/web/agent.sock,server=on,wait=off
                 -device virtio-serial-pci
                 -device virtserialport,chardev=agent,name=org.qemu.guest_agent.0
-                -netdev user,id=net0,restrict=on,hostfwd=tcp:127.0.0.1:8080-:80,hostfwd=udp:127.0.0.1:5353-:53
+                -netdev user,id=user,restrict=on
+                -netdev socket,id=gateway,fd=101
+                -netdev hubport,id=to-user,hubid=0,netdev=user
+                -netdev hubport,id=to-gateway,hubid=0,netdev=gateway
+                -netdev socket,id=net0,fd=100
                 -device virtio-net-pci,netdev=net0,mac=52:54:00:72:1e:f1
                 -sandbox on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny
                 -nodefaults
@@ -328,10 +343,9 @@ mod tests {
             let option = command.lines().find_map(|line| line.strip_prefix("-netdev "));
             option.unwrap().to_owned()
         };
-        let forwards = "hostfwd=tcp:127.0.0.1:8080-:80";
         assert_eq!(network("", true), "socket,id=net0,fd=100");
-        assert_eq!(network("", false), format!("user,id=net0,restrict=on,{forwards}"));
-        assert_eq!(network("allow_host_loopback = true", false), format!("user,id=net0,{forwards}"));
+        assert_eq!(network("", false), "user,id=user,restrict=on");
+        assert_eq!(network("allow_host_loopback = true", false), "user,id=user");
     }
 
     #[test]

@@ -5,9 +5,11 @@ mod command;
 mod kvm_probe;
 mod spec;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use blixard_node::secrets::Secret;
 use blixard_node::spec::VmName;
 use tracing::warn;
 
@@ -15,8 +17,10 @@ pub use kvm_probe::{Accel, probe_kvm};
 pub use spec::{AccelChoice, Network, QemuSpec};
 
 use super::backend::{Backend, Vm};
+use super::guests::gateway::GatewayPlan;
+use super::guests::{self, cloud_init};
 use super::images::Images;
-use super::network::{check_bridge, check_tap};
+use super::network::{check_bridge, check_tap, mac_address};
 use super::pools::Pools;
 use super::run_dir::{Control, Plan};
 use super::volumes::Disk;
@@ -79,8 +83,14 @@ fn mark_incomplete(folder: &Path) -> Vec<Vec<String>> {
 
 /// The command that removes the sockets of a killed QEMU.
 fn remove_sockets(folder: &Path) -> Vec<Vec<String>> {
-    let sockets =
-        [volumes::MONITOR_SOCKET, volumes::AGENT_SOCKET, volumes::MEMORY_SOCKET, volumes::DISKS_SOCKET];
+    let sockets = [
+        volumes::MONITOR_SOCKET,
+        volumes::AGENT_SOCKET,
+        volumes::MEMORY_SOCKET,
+        volumes::DISKS_SOCKET,
+        volumes::GATEWAY_SOCKET,
+        volumes::BALLOON_SOCKET,
+    ];
     let sockets = sockets.map(|name| folder.join(name).display().to_string());
     vec![["rm".into(), "-f".into()].into_iter().chain(sockets).collect()]
 }
@@ -88,9 +98,7 @@ fn remove_sockets(folder: &Path) -> Vec<Vec<String>> {
 /// Checks everything that a VM needs from this host, except its files.
 fn check(vm: Vm<'_>) -> Result<(PathBuf, Accel, QemuSpec), String> {
     let spec = QemuSpec::parse(&vm.spec.payload)?;
-    if !spec.network.has_user_nic() && !vm.spec.ports.is_empty() {
-        return Err("ports need network = \"user\": set it, or remove the ports".into());
-    }
+    guests::check(vm.spec)?;
     let program = find_program()?;
     let interface = spec.interface.as_deref().unwrap_or_default();
     match spec.network {
@@ -121,12 +129,22 @@ fn passt_command(vm: Vm<'_>, spec: &QemuSpec) -> Result<Option<Vec<String>>, Str
         return Ok(None);
     }
     match passt::cached() {
-        Ok(()) => passt::command(vm.spec.ports.iter().map(|port| (spec.listen(), *port))).map(Some),
+        Ok(()) => passt::command([]).map(Some),
         Err(reason) => {
             warn!(name = %vm.name, reason, "the VM only has its forwarded ports, and reaches no network");
             Ok(None)
         }
     }
+}
+
+fn gateway_plan(vm: Vm<'_>, spec: &QemuSpec, folder: &Path, passt: bool) -> Option<GatewayPlan> {
+    spec.network.has_user_nic().then(|| GatewayPlan {
+        socket: folder.join(volumes::GATEWAY_SOCKET),
+        mac: spec.mac.clone().unwrap_or_else(|| mac_address(vm.name)),
+        listen: spec.listen(),
+        ports: vm.spec.ports.iter().map(Into::into).collect(),
+        has_route: passt || spec.allow_host_loopback,
+    })
 }
 
 impl Backend for Qemu {
@@ -153,6 +171,9 @@ impl Backend for Qemu {
         let (_, _, spec) = check(vm)?;
         if spec.guest_agent {
             socket(&self.folder(vm.name), volumes::AGENT_SOCKET)?;
+        }
+        if vm.spec.balloon_mib.is_some() {
+            socket(&self.folder(vm.name), volumes::BALLOON_SOCKET)?;
         }
         // `plan` must not wait for this.
         let _ = passt::cached();
@@ -183,6 +204,11 @@ impl Backend for Qemu {
         self.plan_with(vm, true)
     }
 
+    fn secret_files(&self, vm: Vm<'_>) -> Result<BTreeMap<String, Secret>, String> {
+        let volume = cloud_init::volume(vm.name, &QemuSpec::parse(&vm.spec.payload)?, &vm.spec.secrets)?;
+        Ok(volume.into_iter().map(|volume| (cloud_init::FILE.into(), volume.into())).collect())
+    }
+
     fn purge(&self, name: &VmName) -> Result<(), String> {
         volumes::purge(&self.folder(name))
     }
@@ -209,6 +235,7 @@ impl Qemu {
             env: vm.env(),
             workdir: "/".into(),
             control: Control::Qmp { listens_at: None, receives },
+            gateway: gateway_plan(vm, spec, volumes, passt),
             after: remove_sockets(volumes),
             ..Plan::default()
         })

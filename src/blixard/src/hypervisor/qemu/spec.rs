@@ -1,10 +1,12 @@
 //! Payload of a VM with `hypervisor = "qemu"`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use serde::Deserialize;
 
+use crate::hypervisor::guests::cloud_init::CloudInit;
 use crate::hypervisor::payload::{self, check_mac, check_name, check_path, check_text};
 use crate::hypervisor::pools::SharedDisk;
 use crate::hypervisor::volumes::{Disk, check_disks, check_volumes_differ};
@@ -55,6 +57,12 @@ pub struct QemuSpec {
     /// Whether the guest runs the QEMU guest agent, which freezes its file systems for snapshots.
     #[serde(default)]
     pub guest_agent: bool,
+    /// Environment variables in the guest.
+    #[serde(default)]
+    pub env: BTreeMap<String, String>,
+    /// The first boot. With this table, the VM gets a volume for cloud-init, and SSH access.
+    #[serde(default)]
+    pub cloud_init: Option<CloudInit>,
 }
 
 /// Network connection of a VM.
@@ -113,6 +121,7 @@ impl QemuSpec {
         spec.initrd.as_deref().map_or(Ok(()), |initrd| check_path("initrd", initrd))?;
         check_text("cmdline", &spec.cmdline)?;
         let disks_max = if spec.guest_agent { DISKS_MAX - 1 } else { DISKS_MAX };
+        let disks_max = disks_max - usize::from(spec.cloud_init.is_some());
         let disks = spec.disks.len() + spec.shared_disks.len();
         if disks > disks_max {
             return Err(format!("{disks} disks are too many: a VM has at most {disks_max}"));
@@ -124,6 +133,7 @@ impl QemuSpec {
         check_name("cpu", spec.cpu.as_deref())?;
         check_name("interface", spec.interface.as_deref())?;
         check_mac(spec.mac.as_deref())?;
+        spec.cloud_init.iter().try_for_each(|init| init.check(&spec.env))?;
         match (spec.network, &spec.interface) {
             (Network::Tap | Network::Bridge, None) => {
                 Err("interface is missing: name the tap or the bridge, as in interface = \"vm-web\"".into())

@@ -95,6 +95,24 @@ jobs:
       - name: Tests notice the injected bugs of the daemon
         run: cargo xtask bugs --daemon
 
+  private-network:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    # Debian has the guest's kernel, and network namespaces need root.
+    container:
+      image: rust:1.95-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install -y --no-install-recommends iproute2 passt qemu-system-x86
+      - name: Build the guest with the kernel of Debian 12
+        run: |
+          rm /etc/apt/sources.list.d/debian.sources
+          echo "deb http://deb.debian.org/debian bookworm main" >/etc/apt/sources.list
+          apt-get update && scripts/debian_kernel.sh && test -e target/debian-kernel/initrd
+      - name: Linux guests on three hosts, through a move and a failover
+        run: cargo test --locked --workspace --test real_processes private_guests -- --ignored --nocapture
+
   bugs:
     runs-on: ubuntu-latest
     timeout-minutes: 180

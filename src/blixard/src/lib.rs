@@ -8,6 +8,7 @@
 //! | [`mailbox`] | the input queues of the node |
 //! | [`metrics`] | figures for monitoring |
 //! | [`net`] | connections to other members |
+//! | [`private_network`] | connects the VMs of all hosts |
 //! | [`discovery`] | finds members through files, DNS and Tailscale |
 //! | [`hypervisor`], [`supervise`], [`watchdog`] | start VMs, and kill them at their deadline |
 //! | [`doctor`] | checks what this host can run |
@@ -26,5 +27,7 @@ pub mod hypervisor;
 pub mod mailbox;
 pub mod metrics;
 pub mod net;
+#[cfg(not(madsim))]
+pub mod private_network;
 pub mod supervise;
 pub mod watchdog;

@@ -7,11 +7,13 @@
 //! | [`api`] | requests and answers of the gRPC interface |
 //! | [`text`] | invites, logins, names, VM files |
 //! | [`tls`] | the start of a connection |
+//! | [`guest`] | frames in the private network |
 //! | [`member`] | messages for a running node |
 //!
 //! `cargo xtask fuzz` looks for new bytes. The tests replay those that it has found before.
 
 mod api;
+mod guest;
 mod member;
 mod state;
 mod text;
@@ -27,10 +29,11 @@ static MEMORY: PeakAlloc = PeakAlloc;
 pub type Target = fn(&[u8]);
 
 /// All targets, by name.
-pub const TARGETS: [(&str, Target); 9] = [
+pub const TARGETS: [(&str, Target); 10] = [
     ("api", api::requests_and_answers),
     ("backup", state::backup),
     ("commands", state::commands),
+    ("frame", guest::frame),
     ("member", member::messages),
     ("message", wire::message),
     ("record", wire::record),

@@ -9,7 +9,7 @@ const LAYERS: [&[&str]; 8] = [
     &["net"],
     &["mailbox"],
     &["api"],
-    &["discovery"],
+    &["discovery", "private_network"],
     &["daemon"],
     &["doctor"],
     &["cli"],

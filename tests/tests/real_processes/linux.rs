@@ -13,7 +13,7 @@ use super::full_disk::SmallDisk;
 use super::guest_output::runs;
 
 /// The folder with the kernel. Prints why and returns `None` if the kernel is missing.
-fn debian() -> Option<PathBuf> {
+pub(crate) fn debian() -> Option<PathBuf> {
     // TARGET/tmp
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debian-kernel");
     let there = std::env::consts::ARCH == "x86_64" && folder.join("initrd").exists();
@@ -55,7 +55,7 @@ async fn debian_kernel_boots_and_powers_off_when_asked() {
     self::printed(&cluster, "SMOKE-POWERBUTTON").await;
 }
 
-fn payload(debian: &Path) -> String {
+pub(crate) fn payload(debian: &Path) -> String {
     format!(
         "kernel = {:?}\ninitrd = {:?}\naccel = \"tcg\"\ncmdline = \"console=ttyS0 quiet tsc_early_khz={} tsc=reliable\"\n",
         debian.join("vmlinuz"),

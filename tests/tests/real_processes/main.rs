@@ -33,6 +33,8 @@ mod outage;
 mod partitions;
 mod people;
 mod power_loss;
+mod private_guests;
+mod private_network;
 mod processes;
 mod random_faults;
 mod recovery;

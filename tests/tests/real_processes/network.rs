@@ -5,6 +5,7 @@
 //! If the kernel supports time namespaces, the boot-time clocks of the members are days apart,
 //! because no host may depend on the clock of another.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -74,13 +75,28 @@ impl Network {
         Ok(())
     }
 
-    /// Moves the calling thread to the namespace of the bridge, with all threads and processes that
+    /// Moves the calling thread to a namespace, with all threads and processes that
     /// it starts from now on.
-    fn enter(&self) {
+    fn enter(namespace: &str) {
         use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-        let hub = std::fs::File::open(format!("/run/netns/{}", self.hub())).unwrap();
+        let file = std::fs::File::open(format!("/run/netns/{namespace}")).unwrap();
         let kind = Some(LinkNameSpaceType::Network);
-        move_into_link_name_space(std::os::fd::AsFd::as_fd(&hub), kind).unwrap();
+        move_into_link_name_space(std::os::fd::AsFd::as_fd(&file), kind).unwrap();
+    }
+
+    /// Gives the host of a member another address, and opens sockets there.
+    pub(crate) fn with_address<T: Send>(
+        &self,
+        id: u64,
+        address: IpAddr,
+        open: impl FnOnce() -> T + Send,
+    ) -> T {
+        ip(&["-n", &self.host(id), "address", "replace", &address.to_string(), "dev", "lo"]).unwrap();
+        let inside = || {
+            Self::enter(&self.host(id));
+            open()
+        };
+        std::thread::scope(|scope| scope.spawn(inside).join().unwrap())
     }
 
     pub(crate) fn address(&self, id: u64) -> String {
@@ -161,7 +177,7 @@ pub(crate) fn in_network<F: Future<Output = ()>>(
     test: impl FnOnce(Network) -> F + Send + 'static,
 ) {
     let thread = std::thread::spawn(move || {
-        network.enter();
+        Network::enter(&network.hub());
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(test(network));

@@ -32,6 +32,7 @@ use crate::hypervisor::run_dir::StateDir;
 use crate::hypervisor::{self, Backends, Manager, Options, disks};
 use crate::mailbox::NodeHandle;
 use crate::net::{Connect, Invite, KeyPair, LocalSocket, Peers, Tls, Transport};
+use crate::private_network::PrivateNetwork;
 use crate::watchdog::{NotedClock, Vitals, Watchdog};
 
 /// The exit code if the options cannot work.
@@ -253,7 +254,8 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         Err(error) => tracing::warn!(%error, "the secrets of running VMs are written to the disk"),
     }
     let key = KeyPair::open(data_dir.path()).map_err(|error| Failure::failed("BLX-NODE-002", error))?;
-    let connect = crate::net::connect(Tls::new(&key).map_err(Failure::internal)?);
+    let tls = Tls::new(&key).map_err(Failure::internal)?;
+    let connect = crate::net::connect(tls.clone());
     let (disk, own) = open_disk(args.storage, data_dir.path()).await?;
     let id = node_id(&args, own.map(|own| own.node)).map_err(Failure::usage)?;
     let mut config = config(id, &args, bound, &hypervisors)?;
@@ -273,6 +275,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     };
     let runs =
         StateDir::open(&hypervisors.state_dir).map_err(|error| Failure::failed("BLX-NODE-009", error))?;
+    let private_network = PrivateNetwork::new(id, bound.port(), tls, &hypervisors);
     let vitals = Arc::<Vitals>::default();
     let watchdog = start_watchdog(&args, &vitals)?;
     let units = match args.supervise_with {
@@ -322,7 +325,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
             }
         };
         let guests = hypervisor::guests::upkeep::run(node.guests(), guests_dir, node.sink());
-        tokio::join!(serve_metrics, discover, guests);
+        tokio::join!(serve_metrics, discover, guests, private_network.serve(node.clone(), peers.clone()));
     };
     let ended = daemon::run_with(config, parts, beside, shutdown).await;
     let ended = ended.map_err(|error| match error.code() {

@@ -11,6 +11,7 @@
 
 pub mod backend;
 mod cleanup;
+pub mod closed_ports;
 pub mod cloud_hypervisor;
 pub mod copies;
 pub mod disks;
@@ -24,6 +25,7 @@ pub mod passt;
 pub(crate) mod payload;
 pub mod pools;
 mod prepare_pool;
+pub mod private_nic;
 pub mod process;
 pub mod qemu;
 pub mod run_dir;
@@ -91,6 +93,7 @@ pub struct Config {
     pub image_dirs: Vec<PathBuf>,
     /// Folder with the files of the [`pools`].
     pub pool_dir: PathBuf,
+    pub member_ports: closed_ports::MemberPorts,
     /// Folder in memory for the secrets of running VMs.
     pub secrets_dir: PathBuf,
     /// Folder with private files, which VMs must not use. Contains `state_dir`.
@@ -109,6 +112,7 @@ impl Config {
             program: "/proc/self/exe".into(),
             allow_process: !is_root,
             pool_dir: pools::FOLDER.into(),
+            member_ports: closed_ports::MemberPorts::default(),
             image_dirs: if is_root { vec![images::FOLDER.into()] } else { Vec::new() },
         }
     }

@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::browsers::{Browsers, Visit};
 use super::connection::{Caller, Connection};
 use super::local_socket::LocalSocket;
+use super::packet_stream::{self, PacketStream};
 use super::tls::{FIRST_BYTE, Greeted, Tls};
 use super::{Peers, relay, vm_stream};
 use crate::hypervisor::run_dir::StateDir;
@@ -132,6 +133,7 @@ async fn accept_from_network(
                     let ended = vm_stream::receive(stream, runs.as_ref()).await;
                     tracing::debug!(%from, ?ended, "a stream of a VM ended");
                 }
+                Ok(Ok(Identified::Packets(stream))) => stream.pass_on(&peers),
                 Ok(Err(error)) => tracing::debug!(%from, %error, "a connection failed"),
                 Err(_) => tracing::debug!(%from, "closed a connection that said nothing"),
             }
@@ -165,6 +167,7 @@ enum Identified {
     Requests(Connection),
     /// The stream of a member with a part of a VM.
     Vm(Box<TlsStream<TcpStream>>),
+    Packets(PacketStream),
 }
 
 /// Waits until the caller has proved its key, or the connection is closed. Versions without keys start
@@ -195,6 +198,9 @@ async fn identify(
             let is_member = peers.member_with(key).is_some();
             let refused = || io::Error::other("only members send VMs");
             return is_member.then(|| Identified::Vm(Box::new(stream))).ok_or_else(refused);
+        }
+        if stream.get_ref().1.alpn_protocol() == Some(packet_stream::PROTOCOL) {
+            return PacketStream::accept(stream, key, peers).map(Identified::Packets);
         }
         Ok(Identified::Requests(Connection::new(stream, Caller::Network { key: Some(key) })))
     };

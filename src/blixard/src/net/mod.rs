@@ -15,6 +15,8 @@ mod link;
 pub mod local_socket;
 mod login;
 #[cfg(not(madsim))]
+pub(crate) mod packet_stream;
+#[cfg(not(madsim))]
 pub mod relay;
 #[cfg(not(madsim))]
 mod tls;
@@ -92,6 +94,8 @@ struct Table {
     book: AddressBook<String>,
     links: BTreeMap<Route, Link>,
     dropped: u64,
+    #[cfg(not(madsim))]
+    packet_streams: Option<mpsc::Sender<packet_stream::PacketStream>>,
 }
 
 /// A message for a peer, with its part of the queue's size.

@@ -67,7 +67,7 @@ pub(super) async fn serve(
         _ if !is_admin => {
             Err(io::Error::other("only root and the daemon's own user reach other members this way"))
         }
-        Some(member) if for_vm.is_some() => dial(&member, &tls.for_vms()).await,
+        Some(member) if for_vm.is_some() => dial(&member, &tls.for_protocol(vm_stream::PROTOCOL)).await,
         Some(member) => dial(&member, tls).await,
         None => Err(io::Error::other("no member of this cluster has this address")),
     };

@@ -27,7 +27,7 @@ use tokio_rustls::rustls::{
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, TlsStream};
 
 use super::browsers::{Browsers, is_browser};
-use super::{KeyPair, vm_stream};
+use super::{KeyPair, packet_stream, vm_stream};
 
 /// The encoding of an Ed25519 key, up to its 32 bytes.
 const ED25519_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -40,7 +40,6 @@ pub(super) const FIRST_BYTE: u8 = 0x16;
 pub struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    vm_connector: TlsConnector,
     browsers: Option<Browsers>,
 }
 
@@ -79,7 +78,7 @@ impl Tls {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
         // A resumed connection would not prove the key again.
         server.send_tls13_tickets = 0;
-        server.alpn_protocols = vec![vm_stream::PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![vm_stream::PROTOCOL.to_vec(), packet_stream::PROTOCOL.to_vec()];
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])?
             .dangerous()
@@ -87,19 +86,15 @@ impl Tls {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
-        let mut vm_client = client.clone();
-        vm_client.alpn_protocols = vec![vm_stream::PROTOCOL.to_vec()];
-        Ok(Self {
-            browsers: None,
-            acceptor: Arc::new(server).into(),
-            connector: Arc::new(client).into(),
-            vm_connector: Arc::new(vm_client).into(),
-        })
+        Ok(Self { browsers: None, acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })
     }
 
-    /// The same for streams of VMs.
-    pub(super) fn for_vms(&self) -> Self {
-        Self { connector: self.vm_connector.clone(), ..self.clone() }
+    /// The same for streams with another protocol than gRPC.
+    #[must_use]
+    pub fn for_protocol(&self, name: &[u8]) -> Self {
+        let mut client = ClientConfig::clone(self.connector.config());
+        client.alpn_protocols = vec![name.to_vec()];
+        Self { connector: Arc::new(client).into(), ..self.clone() }
     }
 
     /// Answers a TLS handshake. Returns the caller's key too.

@@ -61,7 +61,7 @@ const KEEPALIVE_ANSWER: Duration = Duration::from_secs(1);
 /// How long a TCP connection may take. Another attempt is faster than waiting for TCP, which repeats the
 /// first packet after a second.
 #[cfg(not(madsim))]
-const TCP_CONNECT_MAX: Duration = Duration::from_millis(500);
+pub(super) const TCP_CONNECT_MAX: Duration = Duration::from_millis(500);
 
 /// The largest size of an answer's part that was received and not read.
 const WINDOW_LEN: u32 = 64 << 10;

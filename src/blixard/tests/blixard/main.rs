@@ -18,6 +18,7 @@ mod microvm_nix_hypervisor;
 mod monitoring;
 mod nixos_module;
 mod nodes;
+mod private_network;
 mod process_hypervisor;
 mod qemu_hypervisor;
 mod service_unit;

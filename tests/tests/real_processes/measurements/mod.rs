@@ -14,6 +14,7 @@ mod large_state;
 mod leader_killed;
 mod list;
 mod live_move;
+mod private_network;
 mod scrape;
 mod start;
 mod writes;

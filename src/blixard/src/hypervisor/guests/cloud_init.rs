@@ -15,6 +15,7 @@ use ssh_key::LineEnding;
 use super::gateway::HOST;
 use super::identity::Identity;
 use crate::hypervisor::network::mac_address;
+use crate::hypervisor::private_nic;
 use crate::hypervisor::qemu::{Network, QemuSpec};
 
 /// The volume's file among the secrets of a run. No secret can have this name.
@@ -105,7 +106,7 @@ fn network_config(name: &VmName, spec: &QemuSpec) -> Value {
     let mut ethernets = json!({ "eth0": dhcp(&spec.mac.clone().unwrap_or_else(|| mac_address(name))) });
     match spec.network {
         Network::None => return json!({ "config": "disabled" }),
-        Network::Private => ethernets["eth1"] = dhcp("52:54:01:00:00:02"),
+        Network::Private => ethernets["eth1"] = dhcp(&private_nic::mac_address()),
         Network::User | Network::Tap | Network::Bridge => {}
     }
     json!({ "version": 2, "ethernets": ethernets })

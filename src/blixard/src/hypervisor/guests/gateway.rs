@@ -2,6 +2,7 @@
 //!
 //! A gateway outlives an upgrade of the daemon, so no request may change its meaning.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
@@ -39,6 +40,8 @@ pub struct GatewayPlan {
     pub ports: Vec<Forward>,
     /// Whether the guest gets a default route.
     pub has_route: bool,
+    /// TCP ports that the guest cannot connect to, at any address.
+    pub closed_ports: BTreeSet<u16>,
 }
 
 /// [`Port`] as it is written to files and messages.

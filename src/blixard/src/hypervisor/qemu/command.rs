@@ -11,6 +11,7 @@ use crate::hypervisor::backend::Vm;
 use crate::hypervisor::guests::{cloud_init, gateway};
 use crate::hypervisor::network::mac_address;
 use crate::hypervisor::pools::SharedDisks;
+use crate::hypervisor::private_nic::{self, MTU};
 use crate::hypervisor::run_dir::QmpCommand;
 use crate::hypervisor::{passt, volumes};
 
@@ -30,6 +31,8 @@ pub(super) struct Machine<'a> {
     /// Whether the VM comes from another host while it runs.
     pub(super) receives: bool,
     pub(super) shared_disks: &'a SharedDisks,
+    /// The sockets of the interface in the private network.
+    pub(super) private_nic: Option<&'a private_nic::Files>,
     /// Architecture, as in [`std::env::consts::ARCH`].
     pub(super) arch: &'a str,
 }
@@ -127,6 +130,14 @@ impl Machine<'_> {
             // Guests with systemd take these as credentials.
             add("-fw_cfg", format!("name=opt/io.systemd.credentials/{name},file={file}"));
         }
+        if let Some(files) = self.private_nic {
+            let [own, daemon] =
+                [&files.guest, &files.daemon].map(|path| escaped(&path.display().to_string()));
+            let sockets = format!("local.type=unix,local.path={own},remote.type=unix,remote.path={daemon}");
+            add("-netdev", format!("dgram,id=net1,{sockets}"));
+            let mac = private_nic::mac_address();
+            add("-device", format!("virtio-net-{},netdev=net1,mac={mac},host_mtu={MTU}", self.bus()));
+        }
         if spec.network != Network::Bridge {
             add("-sandbox", SANDBOX.into());
         }
@@ -155,10 +166,14 @@ impl Machine<'_> {
 
     /// QEMU's own user network, in the place of `passt`. A hub connects it to the gateway.
     fn own_user_network(&self) -> Option<[String; 4]> {
-        let restrict = if self.spec.allow_host_loopback { "" } else { ",restrict=on" };
+        let options = match (self.spec.allow_host_loopback, self.spec.network) {
+            (false, _) => ",restrict=on".into(),
+            (true, Network::Private) => format!(",dns={}", private_nic::NAME_SERVER),
+            (true, _) => String::new(),
+        };
         (self.spec.network.has_user_nic() && !self.passt).then(|| {
             [
-                format!("user,id=user{restrict}"),
+                format!("user,id=user{options}"),
                 format!("socket,id=gateway,fd={}", gateway::USER_NETWORK_FD),
                 "hubport,id=to-user,hubid=0,netdev=user".into(),
                 "hubport,id=to-gateway,hubid=0,netdev=gateway".into(),
@@ -240,6 +255,7 @@ mod tests {
             passt,
             receives: false,
             shared_disks: &SharedDisks::default(),
+            private_nic: None,
             arch,
         };
         machine.command().join(" ").replace(" -", "\n-")

@@ -5,7 +5,7 @@ mod command;
 mod kvm_probe;
 mod spec;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -17,6 +17,7 @@ pub use kvm_probe::{Accel, probe_kvm};
 pub use spec::{AccelChoice, Network, QemuSpec};
 
 use super::backend::{Backend, Vm};
+use super::closed_ports::MemberPorts;
 use super::guests::gateway::GatewayPlan;
 use super::guests::{self, cloud_init};
 use super::images::Images;
@@ -24,7 +25,7 @@ use super::network::{check_bridge, check_tap, mac_address};
 use super::pools::Pools;
 use super::run_dir::{Control, Plan};
 use super::volumes::Disk;
-use super::{Config, passt, tool, volumes};
+use super::{Config, passt, private_nic, tool, volumes};
 use command::Machine;
 
 /// Name of the program that runs guests of this host's architecture.
@@ -43,6 +44,7 @@ pub struct Qemu {
     state_dir: PathBuf,
     images: Images,
     pools: Pools,
+    member_ports: MemberPorts,
 }
 
 impl Qemu {
@@ -52,6 +54,7 @@ impl Qemu {
             state_dir: config.state_dir.clone(),
             images: Images::new(config),
             pools: Pools::new(&config.pool_dir),
+            member_ports: config.member_ports.clone(),
         }
     }
 
@@ -65,7 +68,10 @@ const SOCKET_LEN_MAX: usize = 107;
 
 /// The path of a socket that QEMU creates. Fails if it is too long for that.
 fn socket(folder: &Path, name: &str) -> Result<PathBuf, String> {
-    let socket = folder.join(name);
+    short_enough(folder.join(name))
+}
+
+fn short_enough(socket: PathBuf) -> Result<PathBuf, String> {
     if socket.as_os_str().len() <= SOCKET_LEN_MAX {
         return Ok(socket);
     }
@@ -106,6 +112,9 @@ fn check(vm: Vm<'_>) -> Result<(PathBuf, Accel, QemuSpec), String> {
         Network::Bridge => check_bridge(interface)?,
         Network::None | Network::User | Network::Private => {}
     }
+    if (spec.network == Network::Private) != vm.spec.private_network {
+        return Err("network = \"private\" and private_network of the spec differ: set both, or none".into());
+    }
     let accel = choose_accel(spec.accel, &program)?;
     Ok((program, accel, spec))
 }
@@ -137,13 +146,20 @@ fn passt_command(vm: Vm<'_>, spec: &QemuSpec) -> Result<Option<Vec<String>>, Str
     }
 }
 
-fn gateway_plan(vm: Vm<'_>, spec: &QemuSpec, folder: &Path, passt: bool) -> Option<GatewayPlan> {
+fn gateway_plan(
+    vm: Vm<'_>,
+    spec: &QemuSpec,
+    folder: &Path,
+    passt: bool,
+    members: &MemberPorts,
+) -> Option<GatewayPlan> {
     spec.network.has_user_nic().then(|| GatewayPlan {
         socket: folder.join(volumes::GATEWAY_SOCKET),
         mac: spec.mac.clone().unwrap_or_else(|| mac_address(vm.name)),
         listen: spec.listen(),
         ports: vm.spec.ports.iter().map(Into::into).collect(),
         has_route: passt || spec.allow_host_loopback,
+        closed_ports: if vm.spec.private_network { members.to_close() } else { BTreeSet::new() },
     })
 }
 
@@ -174,6 +190,10 @@ impl Backend for Qemu {
         }
         if vm.spec.balloon_mib.is_some() {
             socket(&self.folder(vm.name), volumes::BALLOON_SOCKET)?;
+        }
+        if vm.spec.private_network {
+            let created = private_nic::create_folder(&self.state_dir);
+            created.map_err(|error| format!("cannot create the folder for its private network: {error}"))?;
         }
         // `plan` must not wait for this.
         let _ = passt::cached();
@@ -219,12 +239,33 @@ impl Qemu {
         let (program, accel, spec) = check(vm)?;
         let volumes = self.folder(vm.name);
         volumes::check_prepared(&volumes, &spec.disks)?;
-        let network = passt_command(vm, &spec)?;
+        let mut network = passt_command(vm, &spec)?;
+        let mut after = remove_sockets(&volumes);
+        let run = vm.run.filter(|_| vm.spec.private_network);
+        let private_nic = run.map(|run| private_nic::Files::of(&self.state_dir, run));
+        if let Some(files) = &private_nic {
+            network.iter_mut().for_each(|passt| passt.extend(private_nic::passt_options()));
+            after.push(vec![
+                "rm".into(),
+                "-f".into(),
+                short_enough(files.guest.clone())?.display().to_string(),
+            ]);
+        }
         let (passt, arch) = (network.is_some(), std::env::consts::ARCH);
         let shared_disks = self.pools.plan(vm, &spec.shared_disks)?;
         let (program, volumes, spec) = (&*program, &*volumes, &spec);
-        let machine =
-            Machine { program, vm, spec, accel, volumes, passt, receives, shared_disks: &shared_disks, arch };
+        let machine = Machine {
+            program,
+            vm,
+            spec,
+            accel,
+            volumes,
+            passt,
+            receives,
+            shared_disks: &shared_disks,
+            private_nic: private_nic.as_ref(),
+            arch,
+        };
         let mut before = shared_disks.fences.clone();
         before.extend(receives.then(|| mark_incomplete(volumes)).into_iter().flatten());
         let receives = if receives { command::receive(volumes, spec)? } else { Vec::new() };
@@ -235,8 +276,8 @@ impl Qemu {
             env: vm.env(),
             workdir: "/".into(),
             control: Control::Qmp { listens_at: None, receives },
-            gateway: gateway_plan(vm, spec, volumes, passt),
-            after: remove_sockets(volumes),
+            gateway: gateway_plan(vm, spec, volumes, passt, &self.member_ports),
+            after,
             ..Plan::default()
         })
     }

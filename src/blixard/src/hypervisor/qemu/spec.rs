@@ -123,6 +123,7 @@ impl QemuSpec {
         let disks_max = if spec.guest_agent { DISKS_MAX - 1 } else { DISKS_MAX };
         let disks_max = disks_max - usize::from(spec.cloud_init.is_some());
         let disks = spec.disks.len() + spec.shared_disks.len();
+        let disks_max = disks_max - usize::from(spec.network == Network::Private);
         if disks > disks_max {
             return Err(format!("{disks} disks are too many: a VM has at most {disks_max}"));
         }

@@ -1,7 +1,7 @@
 //! The guest's network interface, as a device for IP packets. The network behind the gateway answers
 //! ARP and DHCP.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddrV4;
 
 use smoltcp::phy::{Device, DeviceCapabilities, Medium, RxToken, TxToken};
@@ -13,6 +13,7 @@ use smoltcp::wire::{
 use super::frames::Frames;
 use super::tcp::Tcp;
 use super::udp::Udp;
+use crate::hypervisor::closed_ports;
 use crate::hypervisor::guests::gateway::GUEST;
 
 const OWN_MAC: EthernetAddress = EthernetAddress([0x52, 0x55, 10, 0, 2, 2]);
@@ -40,16 +41,21 @@ impl Link {
     }
 
     /// Reads frames of the guest. Those that belong to no connection of the gateway go to `network`.
-    pub(super) fn receive(&mut self, tcp: &Tcp, udp: &mut Udp, network: &mut Frames) {
+    pub(super) fn receive(&mut self, tcp: &Tcp, udp: &mut Udp, network: &mut Frames, closed: &BTreeSet<u16>) {
+        let mut pass_on = |frame: &[u8]| {
+            if closed_ports::avoids(closed, frame) {
+                network.push(frame);
+            }
+        };
         self.frames.receive(|frame| {
-            let Some((mac, flow, packet)) = parse(frame) else { return network.push(frame) };
+            let Some((mac, flow, packet)) = parse(frame) else { return pass_on(frame) };
             self.mac = mac;
             match (packet.next_header(), UdpPacket::new_checked(packet.payload())) {
                 (IpProtocol::Tcp, _) if tcp.owns(flow) => {
                     self.packets.push_back(packet.into_inner().to_vec())
                 }
                 (IpProtocol::Udp, Ok(datagram)) if udp.answer(flow, datagram.payload()) => {}
-                _ => network.push(frame),
+                _ => pass_on(frame),
             }
         });
     }

@@ -138,7 +138,7 @@ impl Gateway {
             network.receive(|frame| guest.frames.push(frame));
         }
         if ready.has(&guest.frames) && network.has_room() {
-            guest.receive(tcp, udp, network);
+            guest.receive(tcp, udp, network, &plan.closed_ports);
         }
         udp.receive(ready, plan, guest);
         for (port, listener) in self.listeners.iter().filter(|(_, listener)| ready.has(listener)) {

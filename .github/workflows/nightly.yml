@@ -146,6 +146,17 @@ jobs:
       - name: All orders of seven steps on three nodes
         run: cargo sim exhaust --depth 7
 
+  dashboard:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - name: The runner has a browser, without which the test would be skipped
+        run: chromium --version && chromedriver --version
+      - name: The dashboard with 10,000 VMs
+        run: cargo test --locked --workspace --test real_processes measurements::dashboard -- --ignored --nocapture
+
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 60

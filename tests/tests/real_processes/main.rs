@@ -11,6 +11,7 @@ mod churn;
 mod client;
 mod clocks;
 mod cluster;
+mod dashboard;
 mod draining;
 mod examples;
 mod failover;

@@ -53,12 +53,14 @@ impl Browser {
         arguments.push(format!("--user-data-dir={}", self.profile.path().display()));
         json!({ "capabilities": { "alwaysMatch": {
             "browserName": "chrome",
+            "acceptInsecureCerts": true,
             "goog:chromeOptions": { "args": arguments },
             "goog:loggingPrefs": { "browser": "ALL", "performance": "ALL" },
         } } })
     }
 
-    fn ask(&self, method: &str, path: &str, body: Option<Value>) -> Value {
+    /// Sends a command of WebDriver, and returns its result.
+    pub(crate) fn ask(&self, method: &str, path: &str, body: Option<Value>) -> Value {
         let address = format!("{}{path}", self.session);
         let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
         let answer = match method {
@@ -193,10 +195,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            self.ask("DELETE", "", None);
-        }
-        // The driver also ends its browser.
+        // Ends the browser, also after a failure.
+        let _ = ureq::delete(&self.session).call();
         let driver = rustix::process::Pid::from_child(&self.driver);
         let _ = rustix::process::kill_process(driver, rustix::process::Signal::TERM);
         let _ = self.driver.wait();

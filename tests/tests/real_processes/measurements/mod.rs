@@ -8,6 +8,7 @@
 //!
 //! `BLIXARD_ROUNDS` sets the number of rounds.
 
+mod dashboard;
 mod failover;
 mod hundred;
 mod large_state;

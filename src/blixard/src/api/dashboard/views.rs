@@ -47,7 +47,8 @@ impl<'a> Row<'a> {
             deleting: vm.deleting,
             paused: vm.paused,
             node: vm.assigned.map(|(node, _)| node.0),
-            health: vm.health.map(|health| health.to_string()),
+            // Without a check, "healthy" would promise more than the host knows.
+            health: vm.health.filter(|_| vm.spec.health.is_some()).map(|health| health.to_string()),
             rollout: vm.rollout.as_ref().map(|rollout| format!("{:?}", rollout.step).to_lowercase()),
             address: vm.address,
             hypervisor: &vm.spec.hypervisor,

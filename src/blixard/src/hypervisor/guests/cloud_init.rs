@@ -139,7 +139,7 @@ fn vendor_data(identity: &Identity, env: &BTreeMap<String, String>) -> ssh_key::
 fn sshd_config(env: &BTreeMap<String, String>) -> String {
     let mut config = format!(
         "HostKey /etc/ssh/blixard_host_key\nMatch Address {HOST}\n\
-         TrustedUserCAKeys /etc/ssh/blixard_user_ca.pub\nAuthorizedPrincipalsFile none\n\
+         TrustedUserCAKeys /etc/ssh/blixard_user_ca.pub\n\
          PermitRootLogin prohibit-password\n"
     );
     // Not every guest reads /etc/environment, and that file cannot hold every value.

@@ -69,7 +69,7 @@ impl Guest {
 
     /// Runs a command that must succeed, and returns its output.
     fn run(&self, command: &str) -> String {
-        let (from, marker) = (fs::read(self.dir.output()).unwrap().len(), draw() % 1_000_000);
+        let (from, marker) = (fs::read(self.dir.output()).unwrap_or_default().len(), draw() % 1_000_000);
         let mut console = UnixStream::connect(self.dir.console()).unwrap();
         writeln!(console, "{command}; echo =$?='{marker}'").unwrap();
         let output = self.output_until(from, &format!("={marker}"));
@@ -117,6 +117,7 @@ fn check_names(web: &Guest, db: &Guest) {
         resolves("example.org");
     }
     resolves("long.example.org");
+    db.run("udhcpc -nqs /lease -i eth0 && ping -c1 web.internal");
     web.run(
         "ping -c1 db && ping -c1 10.208.0.1 && ping -c1 -s 20000 db && ! ip route | grep 'default.*eth1'",
     );
@@ -149,9 +150,11 @@ async fn move_and_fail_over(network: Network, debian: &Path) {
     (1..=3).for_each(|host| serve_public_names(&network, host));
     let mut cluster = Cluster::three_at(Place { network: Some(network), ..Place::default() }).await;
     let shell = payload(debian).replace("tsc=reliable", "tsc=reliable rdinit=/bin/busybox -- sh");
-    let spec = VmSpec { private_network: true, ..qemu_vm(&(shell + "network = 'private'"), 160) };
-    for name in ["web", "db"] {
-        cluster.caller().create_and_start(name, spec.clone()).await;
+    // With `allow_host_loopback`, QEMU takes the place of passt.
+    for (name, loopback) in [("web", false), ("db", true)] {
+        let payload = format!("{shell}network = 'private'\nallow_host_loopback = {loopback}");
+        let spec = VmSpec { private_network: true, ..qemu_vm(&payload, 160) };
+        cluster.caller().create_and_start(name, spec).await;
     }
     let (web, db) =
         (Guest::find(&cluster, "web", 0).await.boot(), Guest::find(&cluster, "db", 0).await.boot());
@@ -159,6 +162,7 @@ async fn move_and_fail_over(network: Network, debian: &Path) {
     web.downloads_from("db.internal");
     check_names(&web, &db);
     check_ports_of_members(&cluster, &web);
+    check_ports_of_members(&cluster, &db);
 
     // One TCP connection lasts through the restarts and the move.
     db.run("(nc -l -p 9 -e /bin/busybox cat &); until netstat -ltn | grep ':9 '; do sleep 0.1; done");

@@ -10,6 +10,15 @@ use crate::volume_copies::until;
 /// The number of packets on their way. A guest's TCP has such a limit, too.
 const WINDOW: usize = 48;
 
+/// The CPU time of all daemons so far.
+fn cpu_time(cluster: &Cluster) -> Duration {
+    let ticks = |id| {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster.pid(id))).unwrap();
+        stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>()
+    };
+    Duration::from_millis(10 * cluster.ids().into_iter().map(ticks).sum::<u64>())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn throughput_and_round_trip() {
@@ -24,7 +33,7 @@ async fn throughput_and_round_trip() {
     eprintln!("round trip: {}", Spread((0..200 * rounds(10)).map(round_trip).collect()));
     for len in [1_500, 9_000] {
         let (frame, mut buffer) = (from.frame(&to, &vec![7; len - 28]), vec![0; len + 14]);
-        let (began, mut packets) = (Instant::now(), 0);
+        let (began, before, mut packets) = (Instant::now(), cpu_time(&cluster), 0_u32);
         (0..WINDOW).for_each(|_| from.send(&frame));
         while began.elapsed() < Duration::from_secs(rounds(10) as u64) {
             to.socket.recv(&mut buffer).unwrap();
@@ -33,6 +42,7 @@ async fn throughput_and_round_trip() {
         }
         let rate = f64::from(packets) / began.elapsed().as_secs_f64();
         eprintln!("packets of {len} bytes: {rate:.0} a second, {:.0} Mbit/s", rate * len as f64 * 8e-6);
+        eprintln!("CPU time of the daemons for each: {:.1?}", (cpu_time(&cluster) - before) / packets);
         (0..WINDOW).for_each(|_| assert!(to.socket.recv(&mut buffer).is_ok(), "a packet was lost"));
     }
 }

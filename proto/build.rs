@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".blixard.v1.SshOutput",
             ".blixard.v1.ExportChunk",
             ".blixard.v1.ImportInput",
+            ".blixard.v1.ImageBlock",
         ])
         .compile_protos(&["blixard.proto"], &["."])?;
     Ok(())

@@ -159,6 +159,7 @@ impl Host {
             open_hypervisor: move |sink| Ok(TableHypervisor::open(vms, vm_clock, sink)),
             transport,
             runs: None,
+            images: None,
         };
         daemon::run(config, parts, std::future::pending()).await
     }

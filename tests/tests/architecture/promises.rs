@@ -83,6 +83,7 @@ fn each_setting_has_a_promise() {
     let options = [
         "src/blixard/src/cli/node.rs",
         "src/blixard/src/cli/dashboard_port.rs",
+        "src/blixard/src/cli/image_store_args.rs",
         "src/blixard/src/cli/metrics_port.rs",
     ]
     .map(read)

@@ -12,6 +12,8 @@ mod dashboard;
 #[cfg(not(madsim))]
 mod guest;
 #[cfg(not(madsim))]
+mod images;
+#[cfg(not(madsim))]
 mod messages;
 pub(crate) mod metrics;
 mod peer;
@@ -42,6 +44,7 @@ use tonic::Status;
 #[cfg(not(madsim))]
 use tonic::service::interceptor::InterceptedService;
 
+use crate::hypervisor::image_store::Store;
 use crate::hypervisor::run_dir::StateDir;
 use crate::mailbox::NodeHandle;
 use crate::net::{AnyError, Connect, KeyPair, Peers, Router};
@@ -71,6 +74,8 @@ pub(crate) struct Shared {
     backups: Arc<Semaphore>,
     #[cfg(not(madsim))]
     guests: guest::Guests,
+    #[cfg(not(madsim))]
+    images: images::Images,
     #[cfg(not(madsim))]
     volumes: volumes::Volumes,
 }
@@ -115,11 +120,11 @@ impl Services {
         seed: u64,
         node: NodeHandle,
         peers: Peers,
-        runs: Option<StateDir>,
+        (runs, images): (Option<StateDir>, Option<Arc<Store>>),
         (connect, key): (Connect, Option<Arc<KeyPair>>),
     ) -> Self {
         #[cfg(madsim)]
-        drop((runs, connect));
+        drop((runs, images, connect));
         Self(Arc::new(Shared {
             me,
             node,
@@ -132,6 +137,8 @@ impl Services {
             backups: Arc::new(Semaphore::new(backup::BACKUPS_MAX)),
             #[cfg(not(madsim))]
             volumes: volumes::Volumes::new(me, runs.clone()),
+            #[cfg(not(madsim))]
+            images: images::Images::new(images),
             #[cfg(not(madsim))]
             guests: guest::Guests::new(runs, connect),
         }))
@@ -255,17 +262,20 @@ fn server() -> tonic::transport::Server {
     server
 }
 
-/// Adds the services for guests, volumes, health checks and reflection.
+/// Adds the services for guests, images, volumes, health checks and reflection.
 #[cfg(not(madsim))]
 fn with_unsimulated_services(router: Router, services: Services) -> Result<Router, AnyError> {
     use blixard_proto::v1::guest_service_server::GuestServiceServer;
+    use blixard_proto::v1::image_service_server::ImageServiceServer;
     use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 
+    services.connect_image_store();
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(async move {
         health.set_serving::<VmServiceServer<Services>>().await;
         health.set_serving::<ClusterServiceServer<Services>>().await;
         health.set_serving::<GuestServiceServer<Services>>().await;
+        health.set_serving::<ImageServiceServer<Services>>().await;
         health.set_serving::<VolumeServiceServer<Services>>().await;
         health.set_serving::<PeerServiceServer<Services>>().await;
     });
@@ -276,6 +286,7 @@ fn with_unsimulated_services(router: Router, services: Services) -> Result<Route
     let (known, trusted) = (access::known(&services), access::trusted(&services));
     Ok(router
         .add_service(InterceptedService::new(GuestServiceServer::new(services.clone()), known.clone()))
+        .add_service(InterceptedService::new(ImageServiceServer::new(services.clone()), known.clone()))
         .add_service(InterceptedService::new(VolumeServiceServer::new(services), known))
         .add_service(InterceptedService::new(health_service, trusted.clone()))
         .add_service(InterceptedService::new(reflection, trusted)))

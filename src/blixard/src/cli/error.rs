@@ -133,7 +133,11 @@ impl CliError {
 fn exit_of_code(code: &str) -> Exit {
     match code {
         "BLX-VOL-003" | "BLX-VOL-006" | "BLX-VOL-013" => Exit::NotFound,
-        "BLX-VOL-008" => Exit::NoRoom,
+        "BLX-IMAGE-001" => Exit::NotFound,
+        "BLX-IMAGE-002" => Exit::Usage,
+        "BLX-IMAGE-004" => Exit::Unavailable,
+        "BLX-IMAGE-006" => Exit::Conflict,
+        "BLX-VOL-008" | "BLX-IMAGE-005" => Exit::NoRoom,
         "BLX-VOL-010" | "BLX-VOL-014" => Exit::Usage,
         "BLX-VOL-001" | "BLX-VOL-002" | "BLX-VOL-004" | "BLX-VOL-005" | "BLX-VOL-007" | "BLX-VOL-009"
         | "BLX-VOL-011" | "BLX-VOL-015" => Exit::Conflict,

@@ -21,6 +21,11 @@ mod events;
 mod exec;
 mod hints;
 mod host;
+mod image;
+mod image_pins;
+mod image_store_args;
+mod image_transfer;
+mod image_view;
 mod leaderless;
 mod logs;
 mod metrics_port;
@@ -86,6 +91,8 @@ enum Command {
     Capacity(args::CapacityArgs),
     /// Show the volumes of VMs, choose which ones count, and back them up
     Volume(args::VolumeArgs),
+    /// Download, import and remove the images that VMs boot
+    Image(image::ImageArgs),
     /// Inspect the cluster; add and remove hosts
     Cluster(args::ClusterArgs),
     /// Print a link that opens the dashboard in a browser, once
@@ -143,6 +150,12 @@ pub fn run() -> ExitCode {
         Command::Capacity(args) => block_on(async {
             match connect(&args.client).await {
                 Ok((client, output, _)) => capacity::run(&args, client, output).await,
+                Err(exit) => exit,
+            }
+        }),
+        Command::Image(args) => block_on(async {
+            match connect(&args.client).await {
+                Ok((client, output, _)) => image::run(&args, client, output).await,
                 Err(exit) => exit,
             }
         }),

@@ -22,6 +22,7 @@ use tokio::net::TcpSocket;
 use super::daemon_process::{LogFormat, raise_file_limit, shutdown_signal, start_logging};
 use super::dashboard_port::DashboardOptions;
 use super::data_dir;
+use super::image_store_args::ImageStoreArgs;
 use super::metrics_port::MetricsArgs;
 use crate::api::metrics::HostPaths;
 use crate::daemon::{self, AnyDisk, Config, DataDir, End, HostClock, Parts, Storage, store};
@@ -122,6 +123,8 @@ pub(super) struct NodeArgs {
     /// /var/lib/blixard/images, otherwise all files that the daemon can read]
     #[arg(long = "image-dir", env = "BLIXARD_IMAGE_DIR", value_name = "DIR", value_delimiter = ',')]
     image_dirs: Vec<PathBuf>,
+    #[command(flatten)]
+    image_store: ImageStoreArgs,
     /// Folder with a file for each pool of shared disks
     #[arg(long, env = "BLIXARD_POOL_DIR", value_name = "DIR", default_value = pools::FOLDER)]
     pool_dir: PathBuf,
@@ -246,6 +249,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     let mut hypervisors = hypervisor::Config::new(data_dir.path().join("vms"));
     hypervisors.allow_process |= args.allow_process;
     hypervisors.image_dirs.extend(args.image_dirs.iter().cloned());
+    hypervisors.image_store = args.image_store.open(&hypervisors.state_dir);
     hypervisors.pool_dir.clone_from(&args.pool_dir);
     hypervisors.data_dir = data_dir.path().into();
     match crate::net::local_socket::open_own_folder() {
@@ -301,6 +305,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     let guests_dir = runs.root().to_owned();
     let parts = Parts {
         clock: NotedClock { clock: HostClock, vitals },
+        images: Some(Arc::clone(&hypervisors.image_store)),
         open_disk: move || Ok(disk),
         open_hypervisor: move |sink| {
             let (data_dir, state_dir) = (hypervisors.data_dir.clone(), hypervisors.state_dir.clone());

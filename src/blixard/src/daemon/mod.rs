@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 
 use crate::api::Services;
 use crate::hypervisor::Sink;
+use crate::hypervisor::image_store::Store;
 use crate::hypervisor::run_dir::StateDir;
 use crate::mailbox::{Mailbox, NodeHandle};
 use crate::net::Invite;
@@ -71,6 +72,8 @@ pub struct Parts<C, OpenDisk, OpenHypervisor> {
     pub transport: Transport,
     /// The folder with the output of VMs, if the hypervisors store it.
     pub runs: Option<StateDir>,
+    /// The images of the hypervisors, if they have a store.
+    pub images: Option<Arc<Store>>,
 }
 
 impl<C, D, H> std::fmt::Debug for Parts<C, D, H> {
@@ -144,7 +147,7 @@ where
     let id = config.node.id;
     let own_thread = config.own_thread;
     let mut rng = Rng::new(config.seed, 0);
-    let Parts { clock, open_disk, open_hypervisor, transport, runs } = parts;
+    let Parts { clock, open_disk, open_hypervisor, transport, runs, images } = parts;
     let key = transport.key.as_ref().map(|key| key.public());
     config.node.host = config.node.host.with_key(key);
     config.node.private_key = transport.key.as_ref().map(|key| key.private_key()).unwrap_or_default();
@@ -155,7 +158,7 @@ where
     let keeper = tokio::spawn(keep);
 
     let services =
-        Services::new(id, rng.u64(), handle.clone(), peers.clone(), runs, (connect, transport.key));
+        Services::new(id, rng.u64(), handle.clone(), peers.clone(), (runs, images), (connect, transport.key));
     #[cfg(not(madsim))]
     if let Some(visits) = transport.visits {
         services.serve_dashboard(visits, config.node.host.address.clone());

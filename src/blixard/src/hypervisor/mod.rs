@@ -17,6 +17,7 @@ pub mod copies;
 pub mod disks;
 pub mod guests;
 mod host_thread;
+pub mod image_store;
 pub mod images;
 pub mod live_moves;
 pub mod microvm_nix;
@@ -91,6 +92,7 @@ pub struct Config {
     /// Folders with the kernels and images that VMs may use. If empty, all files that this user can
     /// read.
     pub image_dirs: Vec<PathBuf>,
+    pub image_store: Arc<image_store::Store>,
     /// Folder with the files of the [`pools`].
     pub pool_dir: PathBuf,
     pub member_ports: closed_ports::MemberPorts,
@@ -107,6 +109,7 @@ impl Config {
         let (state_dir, is_root) = (state_dir.into(), rustix::process::geteuid().is_root());
         Self {
             data_dir: state_dir.clone(),
+            image_store: Arc::new(image_store::Store::new(&state_dir, image_store::LIMIT, None)),
             secrets_dir: state_dir.join("secrets"),
             state_dir,
             program: "/proc/self/exe".into(),

@@ -240,14 +240,19 @@ pub(super) fn set_complete(folder: &Path) -> io::Result<()> {
 
 /// Creates the folder and the disks, and grows disks that are too small.
 pub(super) fn prepare(folder: &Path, disks: &[Disk], images: &Images) -> Result<(), String> {
-    if is_incomplete(folder) {
-        purge(folder)?;
-    }
-    create_private_folder(folder)?;
+    prepare_folder(folder)?;
     disks.iter().try_for_each(|disk| {
         let base = || disk.base.as_deref().map(|base| open_base(base, images)).transpose();
         prepare_disk(folder, disk, base)
     })
+}
+
+/// Creates the folder, without the disks of a broken move.
+pub(super) fn prepare_folder(folder: &Path) -> Result<(), String> {
+    if is_incomplete(folder) {
+        purge(folder)?;
+    }
+    create_private_folder(folder)
 }
 
 /// Creates an empty disk.
@@ -258,7 +263,7 @@ pub(super) fn create(folder: &Path, volume: &str, size: Size, format: Format) ->
     prepare_disk(folder, &disk, || Ok(None))
 }
 
-fn prepare_disk(
+pub(super) fn prepare_disk(
     folder: &Path,
     disk: &Disk,
     base: impl FnOnce() -> Result<Option<Image>, String>,
@@ -303,7 +308,7 @@ fn prepare_disk(
     }
 }
 
-fn is_qcow2(path: &Path) -> bool {
+pub(super) fn is_qcow2(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == Format::Qcow2.as_str())
 }
 
@@ -357,9 +362,12 @@ fn create_qcow2(path: &Path, size: Size, base: Option<Image>) -> Result<(), Stri
         return qemu_img(&["create", "-q", "-f", "qcow2", &path, &size.0.to_string()], QEMU_IMG_TIMEOUT);
     };
     let base_format = if base.is_qcow2() { "qcow2" } else { "raw" };
+    let base_size =
+        if base.is_qcow2() { qcow2_size(&base.path) } else { base.path.metadata().map(|file| file.len()) };
+    let size = base_size.map_err(|error| with_path(&base.path, &error).to_string())?.max(size.0).to_string();
     let base = base.path.display().to_string();
-    // Without a size, the disk is as large as its base, and can then grow.
-    let args = ["create", "-q", "-f", "qcow2", "-F", base_format, "-b", &base, &path];
+    // With `-u`, the program does not parse the base. Only QEMU does, in its sandbox.
+    let args = ["create", "-q", "-f", "qcow2", "-u", "-F", base_format, "-b", &base, &path, &size];
     qemu_img(&args, QEMU_IMG_TIMEOUT)
 }
 
@@ -374,7 +382,7 @@ fn grow_qcow2(path: &Path, size: Size) -> Result<(), String> {
 
 /// Size of the disk in a qcow2 image: bytes 24 to 31 of its header (QEMU,
 /// `docs/interop/qcow2.txt`).
-fn qcow2_size(path: &Path) -> io::Result<u64> {
+pub(super) fn qcow2_size(path: &Path) -> io::Result<u64> {
     let mut header = [0_u8; 32];
     File::open(path)?.read_exact(&mut header)?;
     if !header.starts_with(QCOW2_MAGIC) {

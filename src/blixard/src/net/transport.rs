@@ -105,7 +105,8 @@ fn connect_with(tls: Tls, window: u32) -> Connect {
         Box::pin(async move {
             let endpoint = endpoint(&address.at)?
                 .initial_stream_window_size(window)
-                .initial_connection_window_size(window);
+                .initial_connection_window_size(window)
+                .max_frame_size(window / 4);
             let dial = move |_| {
                 let (address, tls) = (address.clone(), tls.clone());
                 async move { dial(&address, &tls).await.map(TokioIo::new) }

@@ -87,6 +87,7 @@ impl Member {
             open_hypervisor: |sink| Ok(NoHypervisor(sink)),
             transport: transport(listener),
             runs: None,
+            images: None,
         };
         let (stop, stopped) = oneshot::channel();
         let shutdown = async move {

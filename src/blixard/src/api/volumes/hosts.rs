@@ -26,7 +26,11 @@ impl Api {
     }
 
     /// The host that the client names, or else the one whose volumes the VM uses.
-    pub(super) async fn volume_host(&self, vm: &VmName, named: Option<u64>) -> Result<NodeId, Status> {
+    pub(in crate::api) async fn volume_host(
+        &self,
+        vm: &VmName,
+        named: Option<u64>,
+    ) -> Result<NodeId, Status> {
         if let Some(node) = named {
             return Ok(NodeId(node));
         }
@@ -73,7 +77,7 @@ impl Api {
     }
 
     /// Fails if the VM runs on any host.
-    pub(super) async fn check_stopped(&self, vm: &VmName) -> Result<(), Status> {
+    pub(in crate::api) async fn check_stopped(&self, vm: &VmName) -> Result<(), Status> {
         match self.vm(vm, Consistency::Linearizable).await {
             Ok(view)
                 if matches!(

@@ -63,7 +63,7 @@ impl Volumes {
         Self { copies, places: Arc::new(Semaphore::new(COPIES_MAX)) }
     }
 
-    fn open(&self) -> Result<(Copies, OwnedSemaphorePermit), Status> {
+    pub(super) fn open(&self) -> Result<(Copies, OwnedSemaphorePermit), Status> {
         let copies =
             self.copies.clone().ok_or_else(|| Status::failed_precondition("this host runs no VMs"))?;
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
@@ -309,7 +309,7 @@ impl Api {
     }
 
     /// The status of an error of this host, or of one that is about the cluster.
-    fn refuse(&self, error: &CopyError) -> Status {
+    pub(super) fn refuse(&self, error: &CopyError) -> Status {
         let code = match error {
             CopyError::NoVolumes { .. } | CopyError::NoSnapshot { .. } | CopyError::NoDisk { .. } => {
                 Code::NotFound

@@ -66,7 +66,7 @@ impl Copies {
 
 /// The base image of a qcow2 disk. Its header has the place of the path in bytes 8 to 15, and the length in
 /// bytes 16 to 19 (QEMU, `docs/interop/qcow2.txt`).
-fn base_of(disk: &Path) -> std::io::Result<Option<PathBuf>> {
+pub(in crate::hypervisor) fn base_of(disk: &Path) -> std::io::Result<Option<PathBuf>> {
     let is_qcow2 = disk.extension().is_some_and(|extension| extension == "qcow2");
     if !is_qcow2 || !Image::open(disk)?.names_other_files() {
         return Ok(None);

@@ -24,6 +24,7 @@ mod guest_agent;
 pub(super) mod json_socket;
 mod known_blocks;
 pub(super) mod paused_vm;
+mod publish;
 mod qemu_backup;
 pub(super) mod qemu_monitor;
 mod resize;
@@ -54,7 +55,9 @@ use qemu_backup::QemuBackup;
 use source::Source;
 
 pub use error::CopyError;
+pub(super) use export::base_of;
 pub use known_blocks::{HeldDisks, Known, KnownBlocks};
+pub use publish::StoppedDisk;
 pub use schedule::Schedule;
 pub(super) use schedule::remember as remember_schedule;
 pub use upkeep::start_upkeep;

@@ -54,7 +54,11 @@ impl Machine<'_> {
         add("-cpu", spec.cpu.clone().unwrap_or_else(|| model.into()));
         add("-smp", resources.vcpus.to_string());
         add("-m", format!("{}M", resources.memory_mib));
-        add("-kernel", spec.kernel.display().to_string());
+        match &spec.kernel {
+            Some(kernel) => add("-kernel", kernel.display().to_string()),
+            // The boot loaders of cloud images expect a screen.
+            None => add("-device", "VGA".into()),
+        }
         if let Some(initrd) = &spec.initrd {
             add("-initrd", initrd.display().to_string());
         }
@@ -96,6 +100,11 @@ impl Machine<'_> {
             let file = escaped(&self.vm.secrets.join(cloud_init::FILE).display().to_string());
             add("-drive", format!("id=cidata,if=none,file={file},format=raw,readonly=on"));
             add("-device", self.disk_device("cidata", "CIDATA"));
+        }
+        if let Some(layers) = &spec.layers {
+            let file = escaped(&layers.display().to_string());
+            add("-drive", format!("id=layers,if=none,file={file},format=raw,readonly=on"));
+            add("-device", self.disk_device("layers", "oci.layers"));
         }
         let listen = |id: &str, name: &str| {
             let path = escaped(&super::socket(self.volumes, name).ok()?.display().to_string());
@@ -155,7 +164,11 @@ impl Machine<'_> {
     }
 
     fn machine(&self) -> &str {
-        let default = if self.arch == "x86_64" { "microvm" } else { "virt" };
+        let default = match self.arch {
+            "x86_64" if self.spec.image.is_some() || self.spec.kernel.is_none() => "q35",
+            "x86_64" => "microvm",
+            _ => "virt",
+        };
         self.spec.machine.as_deref().unwrap_or(default)
     }
 

@@ -2,17 +2,20 @@
 //! QEMU's emulator TCG otherwise.
 
 mod command;
+mod image;
 mod kvm_probe;
 mod spec;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 
 use blixard_node::secrets::Secret;
 use blixard_node::spec::VmName;
 use tracing::warn;
 
+pub use image::ROOT_DISK;
 pub use kvm_probe::{Accel, probe_kvm};
 pub use spec::{AccelChoice, Network, QemuSpec};
 
@@ -20,6 +23,7 @@ use super::backend::{Backend, Vm};
 use super::closed_ports::MemberPorts;
 use super::guests::gateway::GatewayPlan;
 use super::guests::{self, cloud_init};
+use super::image_store::{Store, Stored};
 use super::images::Images;
 use super::network::{check_bridge, check_tap, mac_address};
 use super::pools::Pools;
@@ -43,6 +47,7 @@ fn find_program() -> Result<PathBuf, String> {
 pub struct Qemu {
     state_dir: PathBuf,
     images: Images,
+    store: Arc<Store>,
     pools: Pools,
     member_ports: MemberPorts,
 }
@@ -53,9 +58,17 @@ impl Qemu {
         Self {
             state_dir: config.state_dir.clone(),
             images: Images::new(config),
+            store: Arc::clone(&config.image_store),
             pools: Pools::new(&config.pool_dir),
             member_ports: config.member_ports.clone(),
         }
+    }
+
+    /// The image of a VM, if it has one. Fails if the store lacks it.
+    fn stored(&self, spec: &QemuSpec) -> Result<Option<Stored>, String> {
+        let Some(image) = &spec.image else { return Ok(None) };
+        let stored = image.pin.as_ref().and_then(|pin| self.store.get(pin));
+        stored.map(Some).ok_or_else(|| "its image is missing: the VM was not prepared on this host".into())
     }
 
     fn folder(&self, name: &VmName) -> PathBuf {
@@ -180,11 +193,13 @@ impl Backend for Qemu {
 
     fn is_slow(&self, vm: Vm<'_>) -> bool {
         let spec = QemuSpec::parse(&vm.spec.payload);
-        spec.is_ok_and(|spec| volumes::copies_image(&self.folder(vm.name), &spec.disks))
+        spec.is_ok_and(|spec| {
+            self.stored(&spec).is_err() || volumes::copies_image(&self.folder(vm.name), &spec.disks)
+        })
     }
 
     fn prepare(&self, vm: Vm<'_>) -> Result<Option<String>, String> {
-        let (_, _, spec) = check(vm)?;
+        let (_, _, mut spec) = check(vm)?;
         if spec.guest_agent {
             socket(&self.folder(vm.name), volumes::AGENT_SOCKET)?;
         }
@@ -197,8 +212,16 @@ impl Backend for Qemu {
         }
         // `plan` must not wait for this.
         let _ = passt::cached();
-        self.images.open("kernel", &spec.kernel)?;
+        spec.kernel.as_deref().map(|kernel| self.images.open("kernel", kernel)).transpose()?;
         spec.initrd.as_deref().map(|initrd| self.images.open("initrd", initrd)).transpose()?;
+        if let Some(image) = &spec.image {
+            let image = self.store.obtain(image).map_err(|error| error.to_string())?;
+            spec.use_image(&image, &self.folder(vm.name))?;
+            image::prepare(vm, &spec, &image, &self.folder(vm.name))?;
+        }
+        if spec.kernel.is_none() && !cfg!(target_arch = "x86_64") {
+            return Err("only x86_64 hosts boot a disk through firmware: add a kernel".into());
+        }
         self.pools.check_vm(vm, &spec.shared_disks)?;
         volumes::prepare(&self.folder(vm.name), &spec.disks, &self.images).map(|()| None)
     }
@@ -236,8 +259,12 @@ impl Backend for Qemu {
 
 impl Qemu {
     fn plan_with(&self, vm: Vm<'_>, receives: bool) -> Result<Plan, String> {
-        let (program, accel, spec) = check(vm)?;
+        let (program, accel, mut spec) = check(vm)?;
         let volumes = self.folder(vm.name);
+        if let Some(image) = self.stored(&spec)? {
+            spec.use_image(&image, &volumes)?;
+            image::check_prepared(&spec, &volumes)?;
+        }
         volumes::check_prepared(&volumes, &spec.disks)?;
         let mut network = passt_command(vm, &spec)?;
         let mut after = remove_sockets(&volumes);

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use crate::hypervisor::guests::cloud_init::CloudInit;
+use crate::hypervisor::image_store::Reference;
 use crate::hypervisor::payload::{self, check_mac, check_name, check_path, check_text};
 use crate::hypervisor::pools::SharedDisk;
-use crate::hypervisor::volumes::{Disk, check_disks, check_volumes_differ};
+use crate::hypervisor::volumes::{Disk, Size, check_disks, check_volumes_differ};
 
 /// Limit of disks. The machine type `microvm` has 8 virtio slots in every version of QEMU. The network
 /// needs one of them, and the guest agent another one.
@@ -19,8 +20,24 @@ const DISKS_MAX: usize = 7;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QemuSpec {
-    /// Kernel: a Linux image, or an ELF file with a PVH entry.
-    pub kernel: PathBuf,
+    /// Image to boot. Hosts accept only a pinned one.
+    #[serde(default)]
+    pub image: Option<Reference>,
+    /// Size of the root disk, which is created from the image.
+    #[serde(default)]
+    pub disk: Option<Size>,
+    /// Whether the VM can do without the content of its root disk.
+    #[serde(default)]
+    pub ephemeral: bool,
+    /// Replaces the `CMD` of an OCI image.
+    #[serde(default)]
+    pub command: Vec<String>,
+    /// The file system of an OCI image. The host fills it in.
+    #[serde(skip)]
+    pub layers: Option<PathBuf>,
+    /// Kernel: a Linux image, or an ELF file with a PVH entry. Without one, firmware boots the first disk.
+    #[serde(default)]
+    pub kernel: Option<PathBuf>,
     #[serde(default)]
     pub initrd: Option<PathBuf>,
     #[serde(default)]
@@ -46,7 +63,7 @@ pub struct QemuSpec {
     /// MAC address of the guest. The default depends on the VM's name.
     #[serde(default)]
     pub mac: Option<String>,
-    /// QEMU's machine type. Defaults to `microvm`, and to `virt` on ARM.
+    /// QEMU's machine type. Defaults to `microvm` with `kernel` alone, otherwise to `q35`, and to `virt` on ARM.
     #[serde(default)]
     pub machine: Option<String>,
     /// QEMU's CPU model. Defaults to `host` with KVM, and to `max` without.
@@ -116,8 +133,8 @@ impl QemuSpec {
 
     /// Reads and checks a payload.
     pub fn parse(payload: &str) -> Result<Self, String> {
-        let spec: Self = payload::parse(payload)?;
-        check_path("kernel", &spec.kernel)?;
+        let spec = payload::parse::<Self>(payload)?.with_root_disk()?;
+        spec.kernel.as_deref().map_or(Ok(()), |kernel| check_path("kernel", kernel))?;
         spec.initrd.as_deref().map_or(Ok(()), |initrd| check_path("initrd", initrd))?;
         check_text("cmdline", &spec.cmdline)?;
         let disks_max = if spec.guest_agent { DISKS_MAX - 1 } else { DISKS_MAX };

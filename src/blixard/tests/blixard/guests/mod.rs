@@ -211,6 +211,7 @@ impl Member {
             },
             transport: transport(listener),
             runs: Some(guests.state.clone()),
+            images: None,
         };
         let (stop, stopped) = oneshot::channel();
         let shutdown = async move {

@@ -32,8 +32,8 @@ pub(crate) fn vm_file(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     // No file has a path below a file.
     let folder = Path::new("/dev/null/folder");
-    match vm_file::read("vm.toml", text, folder) {
-        Ok(file) => assert_eq!(file.spec.validate(), Ok(())),
+    match vm_file::read_all("vm.toml", text, folder) {
+        Ok(vms) => vms.iter().for_each(|vm| assert_eq!(vm.spec.validate(), Ok(()))),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 }

@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test reports")]
 
 mod adoption;
+mod apply;
 mod churn;
 mod client;
 mod clocks;
@@ -16,6 +17,7 @@ mod draining;
 mod examples;
 mod failover;
 mod feature_levels;
+mod first_vm;
 mod frozen_vms;
 mod full_disk;
 mod guest_output;
@@ -41,6 +43,7 @@ mod random_faults;
 mod recovery;
 mod refusals;
 mod shared_disks;
+mod shell;
 mod supervisors;
 mod upgrade;
 mod volume_copies;

@@ -267,6 +267,7 @@ fn server() -> tonic::transport::Server {
 fn with_unsimulated_services(router: Router, services: Services) -> Result<Router, AnyError> {
     use blixard_proto::v1::guest_service_server::GuestServiceServer;
     use blixard_proto::v1::image_service_server::ImageServiceServer;
+    use blixard_proto::v1::usage_service_server::UsageServiceServer;
     use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 
     services.connect_image_store();
@@ -285,6 +286,7 @@ fn with_unsimulated_services(router: Router, services: Services) -> Result<Route
         .build_v1()?;
     let (known, trusted) = (access::known(&services), access::trusted(&services));
     Ok(router
+        .add_service(InterceptedService::new(UsageServiceServer::new(services.clone()), known.clone()))
         .add_service(InterceptedService::new(GuestServiceServer::new(services.clone()), known.clone()))
         .add_service(InterceptedService::new(ImageServiceServer::new(services.clone()), known.clone()))
         .add_service(InterceptedService::new(VolumeServiceServer::new(services), known))

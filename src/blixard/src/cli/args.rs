@@ -16,6 +16,9 @@ use clap::{Arg, Args, Subcommand};
 pub(super) use volume::{VolumeArgs, VolumeCommand};
 
 use super::output::Format;
+use super::run::RunArgs;
+use super::selection::{self, Names};
+use super::wait::WaitArgs;
 
 /// Options of every client command.
 #[derive(Args, Clone, Debug)]
@@ -31,16 +34,16 @@ pub(super) struct ClientArgs {
         global = true
     )]
     pub(super) servers: Vec<String>,
-    /// How long to try, and to wait for the result, such as 30s or 2m
+    /// How long to try, and to wait for the result, such as 30s or 2m [default: 30s; more while VMs
+    /// boot or roll out]
     #[arg(
         long,
         value_name = "TIME",
         env = "BLIXARD_TIMEOUT",
-        default_value = "30s",
         value_parser = humantime::parse_duration,
         global = true
     )]
-    pub(super) timeout: Duration,
+    pub(super) timeout: Option<Duration>,
     /// Format of the result
     #[arg(
         long,
@@ -68,6 +71,8 @@ pub(super) struct VmArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum VmCommand {
+    /// Create a VM from an image, start it, and wait until it is healthy
+    Run(Box<RunArgs>),
     /// Add a VM to the cluster; `vm start` then starts it
     #[command(after_help = SOURCE_HELP)]
     Create {
@@ -76,17 +81,20 @@ pub(super) enum VmCommand {
         #[command(flatten)]
         source: Source,
     },
-    /// Change a stopped VM, and show what differs
+    /// Change a VM, and show what differs; some changes restart it
     #[command(after_help = SOURCE_HELP)]
     Update(Update),
+    /// Change a VM in $VISUAL or $EDITOR
+    #[command(mut_arg("name", required))]
+    Edit(Name),
     /// Start VMs, and wait until they run
-    #[command(mut_arg("names", required))]
+    #[command(mut_arg("names", selection::required))]
     Start(Change),
     /// Stop VMs, and wait until they have stopped; they keep their disks
-    #[command(mut_arg("names", required))]
+    #[command(mut_arg("names", selection::required))]
     Stop(Change),
     /// Move running VMs to other hosts, and wait until they run there; without --live, they restart
-    #[command(mut_arg("names", required), after_help = MOVE_HELP)]
+    #[command(mut_arg("names", selection::required), after_help = MOVE_HELP)]
     Move {
         #[command(flatten)]
         change: Change,
@@ -100,11 +108,20 @@ pub(super) enum VmCommand {
         #[arg(long, env = "BLIXARD_LIVE")]
         live: bool,
     },
-    /// Stop running VMs, start them again, and wait until they run
-    #[command(mut_arg("names", required))]
+    /// Stop VMs if they run, start them, and wait until they run
+    #[command(mut_arg("names", selection::required))]
     Restart(Change),
+    /// Pause running VMs; they keep their memory and their host
+    #[command(mut_arg("names", selection::required))]
+    Pause(Change),
+    /// Let paused VMs continue
+    #[command(mut_arg("names", selection::required))]
+    Resume(Change),
+    /// Wait until VMs are healthy, or in another state
+    #[command(mut_arg("names", selection::required))]
+    Wait(WaitArgs),
     /// Stop VMs, and remove them with their disks
-    #[command(mut_arg("names", required))]
+    #[command(visible_alias = "rm", mut_arg("names", selection::required))]
     Delete {
         #[command(flatten)]
         change: Change,
@@ -112,22 +129,17 @@ pub(super) enum VmCommand {
         #[arg(long, env = "BLIXARD_KEEP_VOLUMES")]
         keep_volumes: bool,
     },
-    /// List all VMs
-    List {
-        /// Answer from the asked member's own copy of the state: works without a leader, may be old
-        #[arg(long, env = "BLIXARD_STALE")]
-        stale: bool,
-    },
-    /// Show VMs in detail
-    #[command(mut_arg("names", required))]
+    /// List VMs, stopped ones included
+    #[command(visible_aliases = ["ls", "ps"], mut_arg("flag", |name| name.env(None)))]
+    List(Query),
+    /// Show VMs in detail; with -o toml, as a file for `apply`
+    #[command(visible_alias = "show", mut_arg("names", selection::required))]
     Status(Query),
     /// Show what happened to VMs, when, and why: the newest 16 changes of each
+    #[command(mut_arg("all", |all| all.env("BLIXARD_ALL")))]
     Events {
         #[command(flatten)]
         query: Query,
-        /// Show the events of all VMs
-        #[arg(long, env = "BLIXARD_ALL")]
-        all: bool,
         /// Continue with new events; --format json then prints one object per line
         #[arg(long, short, env = "BLIXARD_FOLLOW")]
         follow: bool,
@@ -144,7 +156,7 @@ pub(super) enum VmCommand {
     Exec(super::exec::ExecArgs),
 }
 
-/// Makes the names of VMs mandatory, as arguments or with `--name`.
+/// Makes the name of the VM mandatory, as an argument or with `--name`.
 fn required(names: Arg) -> Arg {
     names.required_unless_present("flag")
 }
@@ -203,7 +215,7 @@ pub(super) struct Source {
     pub(super) memory: Option<u64>,
 }
 
-fn memory(text: &str) -> Result<u64, String> {
+pub(super) fn memory(text: &str) -> Result<u64, String> {
     let plain = text.parse().ok();
     plain
         .or_else(|| super::vm_file::parse_memory(text))
@@ -218,7 +230,7 @@ pub(super) struct Update {
     pub(super) name: Name,
     #[command(flatten)]
     pub(super) source: Source,
-    /// Show what would change, but change nothing; also works while the VM runs
+    /// Show what would change, but change nothing
     #[arg(long, env = "BLIXARD_DRY_RUN")]
     pub(super) dry_run: bool,
     /// Do not build the old and the new version of a microvm.nix VM to compare their packages
@@ -247,27 +259,6 @@ pub(super) struct Query {
     /// Answer from the asked member's own copy of the state: works without a leader, may be old
     #[arg(long, env = "BLIXARD_STALE")]
     pub(super) stale: bool,
-}
-
-/// Names of VMs.
-#[derive(Args, Clone, Debug)]
-pub(super) struct Names {
-    /// VM names
-    #[arg(value_name = "NAME")]
-    names: Vec<String>,
-    /// VM name (same as the positional argument); may be repeated
-    #[arg(long = "name", id = "flag", value_name = "NAME", env = "BLIXARD_NAME", value_delimiter = ',')]
-    flag: Vec<String>,
-}
-
-impl Names {
-    /// Each name once. `--name`, or its environment variable, counts only without arguments.
-    pub(super) fn all(&self) -> Vec<String> {
-        let mut all = if self.names.is_empty() { self.flag.clone() } else { self.names.clone() };
-        let mut seen = std::collections::BTreeSet::new();
-        all.retain(|name| seen.insert(name.clone()));
-        all
-    }
 }
 
 /// Name of a VM.

@@ -82,14 +82,14 @@ fn show(result: Result<impl Show, CliError>, output: Output) -> Exit {
     }
 }
 
-enum Status {
+pub(super) enum Status {
     /// The cluster's state from the leader.
     Led(ClusterView),
     /// The answers of the members, because there is no leader.
     Leaderless(view::Leaderless),
 }
 
-async fn status(client: &mut Client) -> Result<Status, CliError> {
+pub(super) async fn status(client: &mut Client) -> Result<Status, CliError> {
     client.limit_time(ELECTION_MAX);
     let error = match client.status(false).await {
         Ok(cluster) => return Ok(Status::Led(cluster)),

@@ -32,6 +32,11 @@ pub(super) enum Exit {
     Denied = 8,
 }
 
+impl Exit {
+    /// `apply --dry-run`: the plan has changes. Its errors never have this code.
+    pub(super) const CHANGES: Self = Self::Usage;
+}
+
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         Self::from(exit as u8)
@@ -66,6 +71,22 @@ pub(super) enum CliError {
     DiskNotOpened { reason: String },
     /// The VM ended right after its start, and its restart policy has started it again.
     VmRestarted { name: String, restarts: u32 },
+    /// No VM matches a pattern or labels.
+    NoMatch { selection: String },
+    /// The VM is not healthy with its new spec. The `cancelled` VMs keep their old ones.
+    RolloutFailed { name: String, cause: String, cancelled: Vec<String> },
+    /// The roll-out has stopped before the VM's turn.
+    RolloutCancelled { name: String },
+    /// The VM runs, but fails its health check.
+    Unhealthy { name: String, reason: String },
+    /// The command makes no sense in the current state. The text has the way out.
+    WrongState(String),
+    /// The node of `run --local` has not started.
+    NoLocalNode(String),
+    /// The cluster does not show the caller the hypervisor's table of the VM.
+    PayloadHidden { name: String },
+    /// An error of `apply --dry-run`.
+    NoPlan(Box<Self>),
     /// Another command changed the VM while this one waited.
     ChangedMeanwhile { name: String, how: &'static str },
     /// The server refused with a code that this version does not know.
@@ -100,6 +121,13 @@ impl CliError {
             Self::NoRoomYet { .. } => "BLX-CLI-009",
             Self::NotMoved { .. } => "BLX-CLI-010",
             Self::DiskNotOpened { .. } => "BLX-CLI-011",
+            Self::NoMatch { .. } => "BLX-CLI-012",
+            Self::RolloutFailed { .. } | Self::RolloutCancelled { .. } => "BLX-CLI-013",
+            Self::Unhealthy { .. } => "BLX-CLI-014",
+            Self::WrongState(_) => "BLX-CLI-015",
+            Self::NoLocalNode(_) => "BLX-CLI-016",
+            Self::PayloadHidden { .. } => "BLX-ACCESS-002",
+            Self::NoPlan(error) => error.code(),
             Self::Refused { code, .. } => code,
         }
     }
@@ -121,9 +149,17 @@ impl CliError {
             | Self::VmFailed { .. }
             | Self::VmRestarted { .. }
             | Self::NotMoved { .. }
+            | Self::RolloutFailed { .. }
+            | Self::RolloutCancelled { .. }
+            | Self::Unhealthy { .. }
+            | Self::NoLocalNode(_)
             | Self::DiskNotOpened { .. }
             | Self::BadAnswer { .. } => Exit::Failed,
-            Self::ChangedMeanwhile { .. } => Exit::Conflict,
+            Self::ChangedMeanwhile { .. } | Self::WrongState(_) => Exit::Conflict,
+            Self::NoMatch { .. } => Exit::NotFound,
+            Self::PayloadHidden { .. } => Exit::Denied,
+            Self::NoPlan(error) if error.exit() == Exit::CHANGES => Exit::Failed,
+            Self::NoPlan(error) => error.exit(),
             Self::NoRoomYet { .. } => Exit::NoRoom,
         }
     }
@@ -196,7 +232,33 @@ impl fmt::Display for CliError {
                 RequestError::NoLeader
             ),
             Self::Guest(error) => write!(f, "{error}"),
-            Self::Usage(reason) => write!(f, "{reason}"),
+            Self::Usage(reason) | Self::WrongState(reason) => write!(f, "{reason}"),
+            Self::NoPlan(error) => write!(f, "{error}"),
+            Self::NoLocalNode(reason) => write!(f, "cannot start a node on this machine: {reason}"),
+            Self::NoMatch { selection } => {
+                write!(f, "no VM matches {selection}. Run \"blixard vm list -o wide\" to see all VMs.")
+            }
+            Self::PayloadHidden { name } => {
+                write!(f, "the whole spec of VM \"{name}\" needs the role operator. Ask an admin for it.")
+            }
+            Self::RolloutFailed { name, cause, cancelled } => {
+                write!(f, "the roll-out has stopped, because VM \"{name}\" has failed: {cause}. ")?;
+                if !cancelled.is_empty() {
+                    write!(f, "These VMs keep their old specs: {}. ", cancelled.join(", "))?;
+                }
+                write!(f, "Run \"blixard vm logs {name}\", correct the file, and apply it again.")
+            }
+            Self::RolloutCancelled { name } => write!(
+                f,
+                "VM \"{name}\" keeps its old spec, because the roll-out has stopped before its turn. Run \
+                 \"blixard status\" to find the VM that has failed."
+            ),
+            Self::Unhealthy { name, reason } => {
+                write!(
+                    f,
+                    "VM \"{name}\" is unhealthy: {reason}. Run \"blixard vm logs {name}\" to find out why."
+                )
+            }
             Self::Unreachable { servers, reason } => match servers.as_slice() {
                 [] => write!(f, "{reason}"),
                 [_] => write!(f, "no member answers ({reason}). {UNREACHABLE_FIX}"),

@@ -25,11 +25,10 @@ fn hint(cli: &Command, group: Option<&str>, word: &str) -> Option<String> {
         return group.map(|group| run(group, word)).or_else(|| hint(cli, Some("vm"), word));
     };
     let command = match (group, word) {
-        ("vm", "rm" | "remove" | "destroy") => "delete",
-        ("vm", "show" | "info" | "inspect" | "get" | "describe") => "status",
-        ("vm", "ls" | "ps") => "list",
+        ("vm", "remove" | "destroy") => "delete",
+        ("vm", "info" | "inspect" | "get" | "describe") => "status",
         ("vm", "add" | "new") => "create",
-        ("vm", "edit" | "set") => "update",
+        ("vm", "set") => "update",
         ("cluster", "rm" | "remove" | "delete") => "leave",
         ("cluster", "add") => "join",
         ("cluster", "ls" | "list" | "show" | "info" | "members") => "status",

@@ -4,11 +4,13 @@
 //! codes.
 
 mod accounts;
+mod apply;
 mod args;
 mod backup;
 mod capacity;
 mod client;
 mod cluster;
+mod completion;
 mod console;
 mod daemon_process;
 mod dashboard;
@@ -16,6 +18,7 @@ mod dashboard_port;
 mod data_dir;
 mod disk_server;
 mod doctor;
+mod edit;
 mod error;
 mod events;
 mod exec;
@@ -26,7 +29,9 @@ mod image_pins;
 mod image_store_args;
 mod image_transfer;
 mod image_view;
+mod inspect;
 mod leaderless;
+mod local_node;
 mod logs;
 mod metrics_port;
 mod move_target;
@@ -35,12 +40,17 @@ mod node;
 mod output;
 mod people;
 mod people_view;
+mod plan;
 mod ports;
 mod rebalance;
 mod recovery;
+mod run;
+mod selection;
 mod source;
 mod ssh_tunnel;
 mod state_folder;
+mod status;
+mod top;
 mod update;
 mod view;
 mod vm;
@@ -49,6 +59,7 @@ mod vm_storage;
 mod volume;
 mod volume_copies;
 mod volume_export;
+mod wait;
 mod why;
 
 use std::io::{self, Write as _};
@@ -57,8 +68,9 @@ use std::time::SystemTime;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
+use args::VmCommand;
 use client::Client;
-use error::Exit;
+use error::{CliError, Exit};
 use output::Output;
 
 /// Run microVMs on a few to a thousand hosts
@@ -71,6 +83,27 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Create a VM from an image, start it, and wait until it is healthy
+    Run {
+        #[command(flatten)]
+        args: Box<run::RunArgs>,
+        #[command(flatten)]
+        client: args::ClientArgs,
+    },
+    /// Create, update and delete VMs, so that they match files
+    Apply(apply::ApplyArgs),
+    /// Wait until VMs are healthy, or in another state
+    #[command(mut_arg("names", selection::required))]
+    Wait {
+        #[command(flatten)]
+        args: wait::WaitArgs,
+        #[command(flatten)]
+        client: args::ClientArgs,
+    },
+    /// Show the cluster at a glance, and what needs attention
+    Status(args::ClientArgs),
+    /// Show the CPU time and the memory that hosts and VMs use
+    Top(top::TopArgs),
     /// Run the daemon of this host
     Node(Box<node::NodeArgs>),
     /// Create, run, change and inspect VMs
@@ -105,6 +138,8 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Serve disks to several hosts; for the storage server of a pool
     DiskServer(disk_server::DiskServerArgs),
+    /// Show the version of this program, and the feature level of the cluster
+    Version(args::ClientArgs),
     /// Print a completion script for a shell
     Completions {
         /// Shell to print the script for
@@ -115,9 +150,15 @@ enum Command {
 /// Parses the arguments and runs the command.
 #[must_use]
 pub fn run() -> ExitCode {
+    completion::run_if_asked();
     let cli = Cli::try_parse().unwrap_or_else(|mut error| {
         let args: Vec<String> = std::env::args().collect();
         hints::add_to(&mut error, &Cli::command(), &args);
+        if error.use_stderr() && apply::is_dry_run(&args) {
+            // The usual exit code would mean that the plan has changes.
+            let _ = error.print();
+            std::process::exit(Exit::Failed as i32);
+        }
         error.exit()
     });
     match cli.command {
@@ -129,12 +170,15 @@ pub fn run() -> ExitCode {
         Command::Ssh(args) => exec::ssh(&args.own, &args.client),
         Command::Cp(args) => exec::cp(&args.own, &args.client),
         Command::SshProxy => ssh_tunnel::proxy(),
-        Command::Vm(args) => block_on(async {
-            match connect(&args.client).await {
-                Ok((client, output, wait)) => vm::run(args.command, client, output, wait).await,
-                Err(exit) => exit,
-            }
-        }),
+        Command::Vm(args) => block_on(run_vm(args.client, args.command)),
+        Command::Run { args, client } => block_on(run_vm(client, VmCommand::Run(args))),
+        Command::Wait { args, client } => block_on(run_vm(client, VmCommand::Wait(args))),
+        Command::Apply(args) => block_on(apply::run(args)),
+        Command::Status(args) => with_client(&args, status::run),
+        Command::Top(args) => {
+            with_client(&args.client, async |client, output| top::run(&args, client, output).await)
+        }
+        Command::Version(args) => block_on(status::version(args)),
         Command::Host(args) => block_on(async {
             match connect(&args.client).await {
                 Ok((client, output, wait)) => host::run(&args.command, client, output, wait).await,
@@ -185,10 +229,8 @@ pub fn run() -> ExitCode {
         Command::Doctor(args) => doctor::run(&args),
         Command::DiskServer(args) => disk_server::run(args).into(),
         Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "blixard", &mut script);
             // A closed pipe is no error.
-            let _ = io::stdout().lock().write_all(&script);
+            let _ = completion::print_script(shell);
             ExitCode::SUCCESS
         }
     }
@@ -213,14 +255,42 @@ fn output(args: &args::ClientArgs) -> Output {
 /// The client and the output of a client command, and whether it waits for results.
 async fn connect(args: &args::ClientArgs) -> Result<(Client, Output, bool), Exit> {
     let output = output(args);
+    let client = client(args, output).await.map_err(|error| vm::fail(output, &error, None))?;
+    Ok((client, output, !args.no_wait))
+}
+
+async fn client(args: &args::ClientArgs, output: Output) -> Result<Client, CliError> {
     let servers = match &args.servers[..] {
-        [] => client::default_servers().await.map_err(|error| {
-            output.fail(&error, None);
-            error.exit()
-        })?,
+        [] => client::default_servers().await?,
         given => given.to_vec(),
     };
-    Ok((Client::new(&servers, args.timeout, output), output, !args.no_wait))
+    Ok(match args.timeout {
+        Some(timeout) => Client::new(&servers, timeout, output),
+        None => Client::patient(&servers, output),
+    })
+}
+
+/// Runs a client command, and prints its error.
+fn with_client(
+    args: &args::ClientArgs,
+    command: impl AsyncFnOnce(Client, Output) -> Result<Exit, CliError>,
+) -> ExitCode {
+    let output = output(args);
+    let result = async { command(client(args, output).await?, output).await };
+    block_on(async { result.await.unwrap_or_else(|error| vm::fail(output, &error, None)) })
+}
+
+async fn run_vm(mut args: args::ClientArgs, command: VmCommand) -> Exit {
+    if matches!(&command, VmCommand::Run(run) if run.local) {
+        match local_node::servers(output(&args)).await {
+            Ok(servers) => args.servers = servers,
+            Err(error) => return vm::fail(output(&args), &error, None),
+        }
+    }
+    match connect(&args).await {
+        Ok((client, output, wait)) => vm::run(command, client, output, wait).await,
+        Err(exit) => exit,
+    }
 }
 
 /// A random number from the system.

@@ -303,6 +303,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     let metrics = args.metrics.open(paths).await;
     let volumes = Copies::new(runs.clone(), id);
     let guests_dir = runs.root().to_owned();
+    let labels = config.node.host.labels.clone();
     let parts = Parts {
         clock: NotedClock { clock: HostClock, vitals },
         images: Some(Arc::clone(&hypervisors.image_store)),
@@ -310,6 +311,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         open_hypervisor: move |sink| {
             let (data_dir, state_dir) = (hypervisors.data_dir.clone(), hypervisors.state_dir.clone());
             disks::monitor(data_dir, state_dir, Arc::clone(&sink))?;
+            hypervisor::installs::monitor(&hypervisors, &labels, Arc::clone(&sink))?;
             let backends = Backends::open_with(hypervisors, sink, options)?;
             // That has removed the drafts of earlier processes.
             copies::start_upkeep(volumes)?;

@@ -1,5 +1,8 @@
 //! Prints results to standard output, progress and errors to standard error.
 
+mod documents;
+mod vms;
+
 use std::io::{self, IsTerminal, Write};
 
 use blixard_node::request::MemberView;
@@ -9,10 +12,8 @@ use serde::Serialize;
 use similar::{ChangeTag, TextDiff};
 
 use super::error::{CliError, ErrorView};
-use super::view::{
-    Change, Cluster, Created, Delta, Event, Events, Leaderless, Member, PortList, SavedState, Update, Vm,
-    VmDetail, VmList,
-};
+use super::view::{Change, Cluster, Delta, Event, Events, Leaderless, Member, PortList, SavedState, Update};
+use documents::{json, yaml};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -23,6 +24,12 @@ pub(super) enum Format {
     Json,
     /// A YAML document
     Yaml,
+    /// A TOML document; for `vm show` and `vm list`, a VM file
+    Toml,
+    /// Text for people, with all columns
+    Wide,
+    /// Only names, one per line
+    Name,
 }
 
 /// The output of a command.
@@ -32,6 +39,9 @@ pub(super) struct Output {
     color: bool,
     /// The wall clock, to compute ages.
     now_ms: u64,
+    is_quiet: bool,
+    /// Whether a single result is printed as a list, too.
+    lists: bool,
 }
 
 /// A result that can be printed in every format.
@@ -43,12 +53,35 @@ pub(super) trait Show: Serialize {
 impl Output {
     pub(super) fn new(format: Format, now_ms: u64) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        Self { format, color: !no_color && io::stdout().is_terminal(), now_ms }
+        Self { format, color: !no_color && io::stdout().is_terminal(), now_ms, is_quiet: false, lists: false }
+    }
+
+    /// The same without progress.
+    pub(super) fn quiet(self) -> Self {
+        Self { is_quiet: true, ..self }
+    }
+
+    /// The same for a command whose caller cannot know the number of results.
+    pub(super) fn listing(self) -> Self {
+        Self { lists: true, ..self }
+    }
+
+    pub(super) fn format(self) -> Format {
+        self.format
+    }
+
+    pub(super) fn is_wide(self) -> bool {
+        self.format == Format::Wide
+    }
+
+    /// Prints a text as it is. Returns false if nobody reads it.
+    pub(super) fn print(self, text: &str) -> bool {
+        io::stdout().lock().write_all(text.as_bytes()).is_ok()
     }
 
     /// Whether results are printed as tables, which omit some fields.
     pub(super) fn is_table(self) -> bool {
-        self.format == Format::Table
+        matches!(self.format, Format::Table | Format::Wide)
     }
 
     /// Prints a result. A closed pipe is no error.
@@ -59,11 +92,13 @@ impl Output {
     /// Prints the results of a command for several VMs: a single one as itself, several as a list.
     pub(super) fn show_each<T: Show>(self, results: &[T]) {
         let text = match (self.format, results) {
-            (_, []) => return,
-            (_, [result]) => self.render(result),
-            (Format::Table, _) => results.iter().map(|result| result.table(self)).collect(),
+            (_, []) if !self.lists => return,
+            (_, [result]) if !self.lists => self.render(result),
+            (Format::Table | Format::Wide, _) => results.iter().map(|result| result.table(self)).collect(),
             (Format::Json, _) => json(&results),
             (Format::Yaml, _) => yaml(&results),
+            (Format::Toml, _) => documents::toml(&results),
+            (Format::Name, _) => documents::names(&results),
         };
         let _ = io::stdout().lock().write_all(text.as_bytes());
     }
@@ -73,7 +108,8 @@ impl Output {
         let mut out = io::stdout().lock();
         for result in results {
             let text = match self.format {
-                Format::Table => result.table(self),
+                Format::Table | Format::Wide | Format::Name => self.render(result),
+                Format::Toml => documents::toml(&[result]),
                 Format::Json => serde_json::to_string(result).unwrap_or_default() + "\n",
                 Format::Yaml => format!("---\n{}", yaml(result)),
             };
@@ -84,7 +120,9 @@ impl Output {
 
     fn render(self, result: &impl Show) -> String {
         match self.format {
-            Format::Table => result.table(self),
+            Format::Table | Format::Wide => result.table(self),
+            Format::Toml => documents::toml(result),
+            Format::Name => documents::names(result),
             Format::Json => json(result),
             Format::Yaml => yaml(result),
         }
@@ -97,7 +135,9 @@ impl Output {
 
     /// Reports what the command does or waits for.
     pub(super) fn progress(self, text: &str) {
-        let _ = writeln!(io::stderr().lock(), "{text}");
+        if !self.is_quiet {
+            let _ = writeln!(io::stderr().lock(), "{text}");
+        }
     }
 
     /// Prints an error. `name` is the VM that it is about.
@@ -107,7 +147,9 @@ impl Output {
 
     fn render_failure(self, error: &CliError, name: Option<&str>) -> String {
         match self.format {
-            Format::Table => format!("error[{}]: {error}\n", error.code()),
+            Format::Table | Format::Wide | Format::Name | Format::Toml => {
+                format!("error[{}]: {error}\n", error.code())
+            }
             Format::Json => json(&ErrorView::new(error, name)),
             Format::Yaml => yaml(&ErrorView::new(error, name)),
         }
@@ -136,135 +178,6 @@ impl Output {
             }
         }
         cell
-    }
-}
-
-impl Show for VmList {
-    fn table(&self, output: Output) -> String {
-        if self.vms.is_empty() {
-            return "There are no VMs.\n".into();
-        }
-        let header = [
-            "NAME",
-            "PHASE",
-            "WANTED",
-            "NODE",
-            "VCPUS",
-            "MEMORY",
-            "HYPERVISOR",
-            "RESTARTS",
-            "SINCE",
-            "REASON",
-        ];
-        let mut table = output.new_table(&header);
-        for vm in &self.vms {
-            table.add_row(vec![
-                Cell::new(&vm.name),
-                output.cell(&vm.phase, phase_color(&vm.phase), false),
-                Cell::new(if vm.deleting { "deleted" } else { vm.wanted }),
-                Cell::new(or_dash(vm.node)),
-                Cell::new(vm.spec.vcpus),
-                Cell::new(memory(vm.spec.memory_mib)),
-                Cell::new(&vm.spec.hypervisor),
-                Cell::new(vm.restarts),
-                Cell::new(age(output.now_ms.saturating_sub(vm.since_ms))),
-                Cell::new(&vm.reason),
-            ]);
-        }
-        trimmed(&table)
-    }
-}
-
-impl Show for Vm {
-    fn table(&self, output: Output) -> String {
-        let mut text = format!("{}: {}", self.name, self.phase);
-        if let Some(node) = self.node {
-            text += &format!(" on node {node}");
-        }
-        text += &format!(" for {}", age(output.now_ms.saturating_sub(self.since_ms)));
-        if self.deleting {
-            text += ", being deleted";
-        } else if self.wanted != self.phase {
-            text += &format!(", wanted {}", self.wanted);
-        }
-        if self.restarts > 0 {
-            text += &format!(", restarted {}", times(self.restarts));
-        }
-        if !self.reason.is_empty() {
-            text += &format!(": {}", self.reason);
-        }
-        text + "\n"
-    }
-}
-
-impl Show for Created {
-    fn table(&self, _: Output) -> String {
-        format!("{}: created, not started\n", self.0.name)
-    }
-}
-
-impl Show for VmDetail {
-    fn table(&self, output: Output) -> String {
-        let vm = &self.vm;
-        let spec = &vm.spec;
-        let mut text = vm.table(output);
-        let mut line = |key: &str, value: &str| text += &format!("  {key:<12}{value}\n");
-        if vm.node.is_none()
-            && let Some(node) = vm.last_node
-        {
-            line("last host", &format!("node {node}"));
-        }
-        for (key, event) in [("last end", &self.last_end), ("last freeze", &self.last_freeze)] {
-            if let Some(Event { at, reason, .. }) = event {
-                line(key, &format!("{at}: {reason}"));
-            }
-        }
-        let vcpus = if spec.vcpus == 1 { "vCPU" } else { "vCPUs" };
-        line("needs", &format!("{} {vcpus}, {}", spec.vcpus, memory(spec.memory_mib)));
-        line("hypervisor", &spec.hypervisor);
-        line("restart", spec.restart);
-        match (vm.volumes_on, spec.local_volume) {
-            (Some(node), _) => line("failover", &format!("wait (its volumes are on node {node})")),
-            (None, true) => line("failover", "wait (it has a local volume)"),
-            (None, false) => line("failover", spec.failover),
-        }
-        match spec.on_isolation {
-            "run" => line("if cut off", "it runs on"),
-            "stop" => line("if cut off", "it stops, and starts again afterwards"),
-            _ => {}
-        }
-        for (key, value) in self.storage.lines(&vm.name, output) {
-            line(key, &value);
-        }
-        for (key, value) in &spec.requires {
-            line("requires", &format!("{key}={value}"));
-        }
-        for (key, value) in &spec.labels {
-            line("label", &format!("{key}={value}"));
-        }
-        if spec.priority != 0 {
-            line("priority", &spec.priority.to_string());
-        }
-        for (key, label) in [("spread over", &spec.spread), ("apart by", &spec.anti_affinity)] {
-            if !label.is_empty() {
-                line(key, label);
-            }
-        }
-        for port in &spec.ports {
-            line("port", &port.to_string());
-        }
-        for secret in &spec.secrets {
-            line("secret", secret);
-        }
-        if let Some(artifact) = &vm.artifact {
-            line("artifact", artifact);
-        }
-        if let Some(epoch) = vm.epoch {
-            line("epoch", &epoch.to_string());
-        }
-        let behind = if vm.observed_generation < vm.generation { ", not acted on yet" } else { "" };
-        line("generation", &format!("{}{behind}", vm.generation));
-        text
     }
 }
 
@@ -334,6 +247,9 @@ impl Show for Update {
             (false, false) => format!("{}: would change\n", self.name),
         };
         text.extend(self.changes.iter().map(|change| change.table(output)));
+        if !self.restart.is_empty() {
+            text += &format!("  needs a restart: {}\n", self.restart.join(", "));
+        }
         if let Some(packages) = &self.packages {
             text += "  packages:\n";
             text.extend(packages.lines().map(|line| format!("    {line}\n")));
@@ -479,7 +395,7 @@ impl Show for Leaderless {
 ///
 /// A new leader knows nothing about a host until its first message, and a stale answer knows no
 /// messages at all.
-fn health(member: &Member, cluster: &Cluster) -> String {
+pub(super) fn health(member: &Member, cluster: &Cluster) -> String {
     let answers = [Some(cluster.answered_by), cluster.leader].contains(&Some(member.node));
     let health = match (member.healthy, member.last_contact_ms) {
         _ if member.awaited => "awaited",
@@ -517,14 +433,14 @@ pub(super) fn times(count: u32) -> String {
 
 fn phase_color(phase: &str) -> Option<Color> {
     match phase {
-        "running" => Some(Color::Green),
-        "failed" | "lost" => Some(Color::Red),
-        "stopped" | "exited" => None,
+        "running" | "healthy" => Some(Color::Green),
+        "failed" | "lost" | "unhealthy" => Some(Color::Red),
+        "stopped" | "exited" | "-" => None,
         _ => Some(Color::Yellow),
     }
 }
 
-fn or_dash(value: Option<impl ToString>) -> String {
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".into(), |value| value.to_string())
 }
 
@@ -550,15 +466,6 @@ pub(super) fn span(ms: u64) -> String {
 /// A table without spaces before its first column and after its last one.
 pub(super) fn trimmed(table: &Table) -> String {
     table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned() + "\n").collect()
-}
-
-fn json(value: &impl Serialize) -> String {
-    // Cannot fail: all keys are text.
-    serde_json::to_string_pretty(value).unwrap_or_default() + "\n"
-}
-
-fn yaml(value: &impl Serialize) -> String {
-    serde_saphyr::to_string(value).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -9,23 +9,24 @@ use super::args::Source;
 use super::error::CliError;
 use super::output::Output;
 use super::vm::check_name;
-use super::vm_file;
+use super::vm_file::{self, VmFile};
 use crate::hypervisor::microvm_nix::NixSpec;
 
 /// As microvm.nix has it.
 const VCPUS: u32 = 1;
 const MEMORY_MIB: u64 = 512;
 
+/// The longest file that is read, in bytes.
+const FILE_LEN_MAX: u64 = 64 << 20;
+
 /// Reads what is given, and settles the VM's name: `given` goes first.
 pub(super) fn read(source: &Source, given: Option<String>) -> Result<(VmName, VmSpec), CliError> {
-    let folder = std::env::current_dir()
-        .map_err(|error| CliError::Usage(format!("there is no working directory: {error}")))?;
     match (&source.flake, &source.config) {
-        (Some(flake), _) => read_flake(source, flake, given, &folder),
+        (Some(flake), _) => read_flake(source, flake, given, &folder_of(None)?),
         (None, Some(file)) if file.extension().is_some_and(|ending| ending == "nix") => {
             read_module(source, file, given)
         }
-        (None, Some(file)) => read_file(source, file, given, folder),
+        (None, Some(file)) => read_file(source, file, given),
         (None, None) => Err(CliError::Usage(
             "no VM file given: add --config FILE (TOML or .nix) or --flake REF#NAME".into(),
         )),
@@ -85,30 +86,51 @@ fn nix_spec(source: &Source, payload: String) -> Result<VmSpec, String> {
     Ok(spec)
 }
 
-fn read_file(
-    source: &Source,
-    file: &Path,
-    given: Option<String>,
-    working: PathBuf,
-) -> Result<(VmName, VmSpec), CliError> {
-    let (file, text, folder) = if file.as_os_str() == "-" {
-        let mut text = String::new();
-        std::io::stdin()
-            .read_to_string(&mut text)
-            .map_err(|error| CliError::Usage(format!("standard input cannot be read: {error}")))?;
-        ("<stdin>".into(), text, working)
+/// The folder at which the relative paths in a file begin. Without a file, the working directory.
+pub(super) fn folder_of(file: Option<&Path>) -> Result<PathBuf, CliError> {
+    let working = std::env::current_dir()
+        .map_err(|error| CliError::Usage(format!("there is no working directory: {error}")))?;
+    Ok(working.join(file.and_then(Path::parent).unwrap_or(Path::new(""))))
+}
+
+fn shown(file: &Path) -> String {
+    if file.as_os_str() == "-" { "<stdin>".into() } else { file.display().to_string() }
+}
+
+/// The text of a file, or of standard input for `-`.
+pub(super) fn read_text(file: &Path) -> Result<String, CliError> {
+    let mut text = String::new();
+    let mut read = |from: &mut dyn Read| from.take(FILE_LEN_MAX + 1).read_to_string(&mut text);
+    let len = if file.as_os_str() == "-" {
+        read(&mut std::io::stdin())
     } else {
-        let shown = file.display().to_string();
-        let text = std::fs::read_to_string(file)
-            .map_err(|error| CliError::Usage(format!("{shown} cannot be read: {error}")))?;
-        let folder = file.parent().map_or(working.clone(), |folder| working.join(folder));
-        (shown, text, folder)
+        std::fs::File::open(file).and_then(|mut file| read(&mut file))
     };
+    match len {
+        Ok(len) if len as u64 <= FILE_LEN_MAX => Ok(text),
+        Ok(_) => {
+            Err(CliError::Usage(format!("{} is longer than {FILE_LEN_MAX} bytes: split it", shown(file))))
+        }
+        Err(error) => Err(CliError::Usage(format!("{} cannot be read: {error}", shown(file)))),
+    }
+}
+
+/// All VMs of a VM file.
+pub(super) fn read_vms(file: &Path) -> Result<Vec<VmFile>, CliError> {
+    vm_file::read_all(&shown(file), &read_text(file)?, &folder_of(Some(file))?)
+        .map_err(|error| CliError::Usage(error.to_string()))
+}
+
+fn read_file(source: &Source, file: &Path, given: Option<String>) -> Result<(VmName, VmSpec), CliError> {
+    let (vms, file) = (read_vms(file)?, shown(file));
     if source.vcpus.is_some() || source.memory.is_some() {
         let usage = format!("--vcpus and --memory are for .nix files and flakes: {file} says both itself");
         return Err(CliError::Usage(usage));
     }
-    let vm = vm_file::read(&file, &text, &folder).map_err(|error| CliError::Usage(error.to_string()))?;
+    let count = vms.len();
+    let vm = vms.into_iter().find(|vm| count == 1 || vm.name == given).ok_or_else(|| {
+        CliError::Usage(format!("{file} has {count} VMs: name one of them, or run \"blixard apply\""))
+    })?;
     let name = match (given, vm.name) {
         (Some(given), Some(name)) if given != name => {
             let usage =

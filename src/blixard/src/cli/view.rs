@@ -12,7 +12,9 @@ use blixard_node::hypervisor::FROZEN;
 use blixard_node::ids::NodeId;
 use blixard_node::recovery;
 use blixard_node::request::{ClusterView, MemberView, Transition, VmView};
+use blixard_node::secrets::Secrets;
 use blixard_node::spec::{self, FailoverPolicy, Isolation, Phase, RestartPolicy, VmSpec, Wanted};
+use blixard_node::state::RolloutStep;
 use serde::Serialize;
 
 use super::vm_storage::Storage;
@@ -39,6 +41,14 @@ pub(super) struct Vm {
     since: String,
     /// The build of a microvm.nix VM that all hosts run.
     pub(super) artifact: Option<String>,
+    /// Null unless the VM runs and its host checks it.
+    pub(super) health: Option<String>,
+    /// The step of an update that is not complete.
+    pub(super) rollout: Option<&'static str>,
+    /// The address in the private network.
+    pub(super) address: Option<String>,
+    /// A client has asked for a pause.
+    pub(super) paused: bool,
     pub(super) spec: Spec,
     #[serde(skip)]
     pub(super) since_ms: u64,
@@ -94,6 +104,10 @@ pub(super) struct Spec {
     pub(super) spread: String,
     pub(super) anti_affinity: String,
     pub(super) ports: Vec<Port>,
+    pub(super) wait: Option<String>,
+    pub(super) boot_timeout: Option<String>,
+    pub(super) unhealthy_after: Option<String>,
+    pub(super) balloon_mib: Option<u64>,
     /// Their names.
     pub(super) secrets: Vec<String>,
     pub(super) payload: String,
@@ -175,6 +189,8 @@ pub(super) struct Update {
     /// The VM's generation after the update.
     pub(super) generation: u64,
     pub(super) changes: Vec<Delta>,
+    /// The changes for which the VM restarts.
+    pub(super) restart: Vec<&'static str>,
     /// The packages that differ in a microvm.nix VM; none if unknown.
     pub(super) packages: Option<String>,
 }
@@ -314,10 +330,33 @@ impl From<&VmView> for Vm {
             restarts: vm.restarts,
             since: rfc3339(vm.since.0),
             artifact: vm.artifact.clone(),
+            health: health(vm),
+            rollout: vm.rollout.as_ref().map(|rollout| step_name(rollout.step)),
+            address: vm.address.map(|address| address.to_string()),
+            paused: vm.paused,
             spec: Spec { on_isolation: isolation(vm), ..Spec::from(&*vm.spec) },
             since_ms: vm.since.0,
         }
     }
+}
+
+fn health(vm: &VmView) -> Option<String> {
+    let is_checked = vm.phase == Phase::Running && vm.spec.has_health();
+    is_checked.then(|| vm.health.map_or("booting".into(), |health| health.to_string()))
+}
+
+pub(super) fn step_name(step: RolloutStep) -> &'static str {
+    match step {
+        RolloutStep::Waiting => "waiting",
+        RolloutStep::Restarting => "restarting",
+        RolloutStep::Verifying => "verifying",
+        RolloutStep::Failed => "failed",
+        RolloutStep::Cancelled => "cancelled",
+    }
+}
+
+fn time(time: blixard_node::time::Duration) -> String {
+    humantime::format_duration(Duration::from_nanos(time.0)).to_string()
 }
 
 /// A VM that stays with its volumes runs on by default.
@@ -355,7 +394,16 @@ impl From<&VmSpec> for Spec {
             spread: spec.scheduling.spread.clone(),
             anti_affinity: spec.scheduling.anti_affinity.clone(),
             ports: spec.ports.iter().map(Port::from).collect(),
-            secrets: spec.secrets.names().map(String::from).collect(),
+            wait: spec.health.as_ref().map(|health| health.check.clone()),
+            boot_timeout: spec.health.as_ref().map(|health| time(health.boot_timeout)),
+            unhealthy_after: spec.health.as_ref().map(|health| time(health.unhealthy_after)),
+            balloon_mib: spec.balloon_mib,
+            secrets: spec
+                .secrets
+                .names()
+                .filter(|name| *name != Secrets::IDENTITY)
+                .map(String::from)
+                .collect(),
             payload: spec.payload.clone(),
         }
     }

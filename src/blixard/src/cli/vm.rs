@@ -9,16 +9,18 @@ use blixard_node::request::{ClusterView, MemberView, VmView};
 use blixard_node::spec::{Phase, VmName, Wanted};
 use blixard_node::state::live_moves::{MOVING, NOT_MOVED};
 use blixard_node::state::scheduler::backend_label;
+use blixard_proto::v1;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{self, ListVmsRequest};
 use tokio::time::sleep;
 
-use super::args::{Change, Name, Query, Source, VmCommand};
+use super::args::{Change, Name, Source, VmCommand};
 use super::client::{Client, Written};
 use super::error::{CliError, Exit};
+use super::image_pins::Pins;
 use super::output::Output;
-use super::vm_storage::StorageReader;
-use super::{console, events, logs, move_volumes, ports, source, update, view};
+use super::plan::Step;
+use super::selection::Names;
+use super::{console, edit, events, inspect, logs, move_volumes, ports, source, update, view};
 
 /// The first and the longest pause between two looks at a VM while a command waits.
 const POLL_MIN: Duration = Duration::from_millis(50);
@@ -41,6 +43,8 @@ pub(super) enum Goal {
         speed: Option<u64>,
     },
     Restarted,
+    Paused,
+    Resumed,
 }
 
 impl Goal {
@@ -55,18 +59,51 @@ impl Goal {
     /// The first half of the error if the time is over.
     fn missed(self, name: &str) -> String {
         match self {
-            Self::Running | Self::Moved { .. } | Self::Restarted => format!("VM \"{name}\" does not run"),
+            Self::Running | Self::Moved { .. } | Self::Restarted | Self::Resumed => {
+                format!("VM \"{name}\" does not run")
+            }
+            Self::Paused => format!("VM \"{name}\" is not paused"),
             Self::Stopped => format!("VM \"{name}\" has not stopped"),
             Self::Deleted { .. } => format!("VM \"{name}\" is not deleted"),
         }
     }
 }
 
-pub(super) async fn run(command: VmCommand, mut client: Client, output: Output, wait: bool) -> Exit {
+/// The selection of a command that needs the names of its VMs, and whether old ones will do.
+fn selection(command: &mut VmCommand) -> Option<(&mut Names, bool)> {
+    match command {
+        VmCommand::Start(change)
+        | VmCommand::Stop(change)
+        | VmCommand::Restart(change)
+        | VmCommand::Pause(change)
+        | VmCommand::Resume(change)
+        | VmCommand::Move { change, .. }
+        | VmCommand::Delete { change, .. } => Some((&mut change.names, false)),
+        VmCommand::Wait(args) => Some((&mut args.names, false)),
+        VmCommand::Status(query) => Some((&mut query.names, query.stale)),
+        VmCommand::Events { query, .. } | VmCommand::Ports(query) => {
+            (!query.names.is_everything()).then_some((&mut query.names, query.stale))
+        }
+        _ => None,
+    }
+}
+
+pub(super) async fn run(mut command: VmCommand, mut client: Client, mut output: Output, wait: bool) -> Exit {
     let client = &mut client;
+    if let Some((names, stale)) = selection(&mut command).filter(|(names, _)| names.is_search()) {
+        output = output.listing();
+        if let Err(error) = names.search(client, stale).await {
+            return fail(output, &error, None);
+        }
+    }
     let (name, result) = match &command {
         VmCommand::Create { name, source } => (name.get(), create(client, output, name, source).await),
-        VmCommand::Update(args) => (args.name.get(), update::run(args, client, output).await),
+        VmCommand::Update(args) => (args.name.get(), update::run(args, client, output, wait).await),
+        VmCommand::Edit(name) => (name.get(), edit::run(name, client, output, wait).await),
+        VmCommand::Run(args) => (Some(&*args.name), super::run::run(args, client, output, wait).await),
+        VmCommand::Wait(args) => return super::wait::run(args, client, output).await,
+        VmCommand::Pause(change) => return apply(client, output, change, Goal::Paused, wait).await,
+        VmCommand::Resume(change) => return apply(client, output, change, Goal::Resumed, wait).await,
         VmCommand::Start(change) => return apply(client, output, change, Goal::Running, wait).await,
         VmCommand::Stop(change) => return apply(client, output, change, Goal::Stopped, wait).await,
         VmCommand::Move { change, to, live, speed } => {
@@ -81,12 +118,12 @@ pub(super) async fn run(command: VmCommand, mut client: Client, output: Output, 
             let goal = Goal::Deleted { keep_volumes: *keep_volumes };
             return apply(client, output, change, goal, wait).await;
         }
-        VmCommand::List { stale } => {
-            (None, list(client, output, *stale).await.map_err(|error| error.of_read(*stale)))
+        VmCommand::List(query) => {
+            (None, inspect::list(client, output, query).await.map_err(|error| error.of_read(query.stale)))
         }
-        VmCommand::Status(query) => return status(client, output, query).await,
-        VmCommand::Events { query, all, follow } => {
-            let result = events::run(query, *all, *follow, client, output).await;
+        VmCommand::Status(query) => return inspect::status(client, output, query).await,
+        VmCommand::Events { query, follow } => {
+            let result = events::run(query, query.names.is_everything(), *follow, client, output).await;
             (None, result.map_err(|error| error.of_read(query.stale)))
         }
         VmCommand::Ports(query) => {
@@ -107,27 +144,22 @@ pub(super) async fn run(command: VmCommand, mut client: Client, output: Output, 
     }
 }
 
-fn fail(output: Output, error: &CliError, name: Option<&str>) -> Exit {
+pub(super) fn fail(output: Output, error: &CliError, name: Option<&str>) -> Exit {
     output.fail(error, name);
     error.exit()
 }
 
 /// The exit code of a command for several VMs: that of the first failure.
-fn first(before: Exit, now: Exit) -> Exit {
+pub(super) fn first(before: Exit, now: Exit) -> Exit {
     if before == Exit::Ok { now } else { before }
 }
 
 async fn create(client: &mut Client, output: Output, name: &Name, source: &Source) -> Result<(), CliError> {
-    let (name, spec) = source::read(source, name.get().map(str::to_owned))?;
+    let (name, mut spec) = source::read(source, name.get().map(str::to_owned))?;
     source::warn_of_path(&spec, output);
-    let spec = v1::VmSpec::from(&spec);
-    client
-        .write(|channel, id| {
-            let request =
-                v1::CreateVmRequest { id: Some(id), name: name.to_string(), spec: Some(spec.clone()) };
-            async move { VmServiceClient::new(channel).create(request).await }
-        })
-        .await?;
+    let folder = source::folder_of(source.config.as_deref())?;
+    Pins::new(false).pin(client, output, &mut spec, None, &folder).await?;
+    Step::create(name.clone(), spec, false)?.send_spec(client, output).await?;
     let vm = client.get(name.as_str(), false).await?;
     output.show(&view::Created(view::Vm::from(&vm)));
     if let Ok(cluster) = client.status(false).await
@@ -139,7 +171,7 @@ async fn create(client: &mut Client, output: Output, name: &Name, source: &Sourc
 }
 
 /// A warning if no host offers a VM's hypervisor. The VM can start once a host does.
-fn missing_hypervisor(name: &str, cluster: &ClusterView) -> Option<String> {
+pub(super) fn missing_hypervisor(name: &str, cluster: &ClusterView) -> Option<String> {
     let label = backend_label(name);
     let offers = |member: &MemberView| member.labels.get(&label).is_some_and(|value| value == "true");
     if cluster.members.iter().any(offers) {
@@ -158,39 +190,6 @@ fn missing_hypervisor(name: &str, cluster: &ClusterView) -> Option<String> {
     ))
 }
 
-async fn list(client: &mut Client, output: Output, stale: bool) -> Result<(), CliError> {
-    // Tables do not show payloads, which may be most of the data.
-    let page = ListVmsRequest { stale, without_payloads: output.is_table(), ..Default::default() };
-    let (revision, vms) = client.list(page, |vm| view::Vm::from(&vm)).await?;
-    output.show(&view::VmList { revision, vms });
-    if stale {
-        client.warn_of_stale_vms();
-    }
-    Ok(())
-}
-
-async fn status(client: &mut Client, output: Output, query: &Query) -> Exit {
-    let mut exit = Exit::Ok;
-    let mut vms = Vec::new();
-    let mut reader = StorageReader::default();
-    for name in query.names.all() {
-        match detail(client, &name, query.stale).await {
-            Ok(vm) => {
-                let storage = reader.read(client, &name, query.stale).await;
-                vms.push(view::VmDetail { storage, ..vm });
-            }
-            Err(error) => {
-                exit = first(exit, fail(output, &error.of_read(query.stale), Some(&name)));
-            }
-        }
-    }
-    output.show_each(&vms);
-    if query.stale && !vms.is_empty() {
-        client.warn_of_stale_vms();
-    }
-    exit
-}
-
 /// An older member would ignore that a VM shall move while it runs, and restart it.
 async fn check_live_moves(client: &mut Client) -> Result<(), CliError> {
     let level = client.status(false).await?.level;
@@ -203,13 +202,6 @@ async fn check_live_moves(client: &mut Client) -> Result<(), CliError> {
         level.0
     );
     Err(CliError::Usage(reason))
-}
-
-async fn detail(client: &mut Client, name: &str, stale: bool) -> Result<view::VmDetail, CliError> {
-    let vm = client.get(name, stale).await?;
-    let events = client.events(&[name.to_owned()], stale).await?;
-    let events = events.into_iter().flatten().next().map(|(_, events)| events);
-    Ok(view::VmDetail::new(view::Vm::from(&vm), &events.unwrap_or_default()))
 }
 
 pub(super) fn check_name(name: &str) -> Result<VmName, CliError> {
@@ -239,12 +231,18 @@ async fn apply(client: &mut Client, output: Output, change: &Change, goal: Goal,
             continue;
         }
         match begin(client, &name, change.generation, goal, wait).await {
-            Ok((written, restarts)) => accepted.push((name, written, restarts)),
+            Ok((written, restarts)) => {
+                client.note_progress();
+                accepted.push((name, written, restarts));
+            }
             Err(error) => exit = first(exit, fail(output, &error, Some(&name))),
         }
     }
     for (name, Written { revision, generation }, restarts) in accepted {
         let waited = if wait { wait_for(client, output, &name, generation, goal).await } else { Ok(None) };
+        if waited.is_ok() {
+            client.note_progress();
+        }
         match waited {
             Ok(Some(vm)) if goal == Goal::Running && restarts.since(&vm) > 0 => {
                 let error = CliError::VmRestarted { restarts: restarts.since(&vm), name: name.clone() };
@@ -255,8 +253,12 @@ async fn apply(client: &mut Client, output: Output, change: &Change, goal: Goal,
             Err(error) => exit = first(exit, fail(output, &error, Some(&name))),
         }
     }
-    output.show_each(&vms);
-    output.show_each(&changes);
+    if !vms.is_empty() || changes.is_empty() {
+        output.show_each(&vms);
+    }
+    if !changes.is_empty() {
+        output.show_each(&changes);
+    }
     exit
 }
 
@@ -265,25 +267,31 @@ async fn begin(
     client: &mut Client,
     name: &str,
     generation: Option<u64>,
-    goal: Goal,
+    mut goal: Goal,
     wait: bool,
 ) -> Result<(Written, Restarts), CliError> {
     let mut restarts = Restarts::default();
     if wait && goal == Goal::Running {
         restarts = Restarts::before_start(&client.get(check_name(name)?.as_str(), false).await?);
     }
+    if goal == Goal::Restarted {
+        let vm = client.get(check_name(name)?.as_str(), false).await?;
+        if vm.wanted == Wanted::Stopped || vm.phase == Phase::Exited {
+            goal = Goal::Running;
+        }
+    }
     Ok((send(client, name, generation, goal).await?, restarts))
 }
 
 /// The restarts of a VM that `vm start` has not caused. Hosts count restarts in each epoch.
 #[derive(Clone, Copy, Debug, Default)]
-struct Restarts {
+pub(super) struct Restarts {
     epoch: Option<Epoch>,
     count: u32,
 }
 
 impl Restarts {
-    fn before_start(vm: &VmView) -> Self {
+    pub(super) fn before_start(vm: &VmView) -> Self {
         // If the VM is still assigned, its host counts the new start as one more restart.
         let is_new_start = vm.wanted == Wanted::Stopped || vm.phase == Phase::Exited;
         let count = vm.restarts + u32::from(is_new_start);
@@ -291,13 +299,13 @@ impl Restarts {
     }
 
     /// The number of restarts since the command began.
-    fn since(self, vm: &VmView) -> u32 {
+    pub(super) fn since(self, vm: &VmView) -> u32 {
         let epoch = vm.assigned.map(|(_, epoch)| epoch);
         if epoch == self.epoch { vm.restarts.saturating_sub(self.count) } else { vm.restarts }
     }
 }
 
-async fn send(
+pub(super) async fn send(
     client: &mut Client,
     name: &str,
     generation: Option<u64>,
@@ -312,6 +320,8 @@ async fn send(
                 match goal {
                     Goal::Running => service.start(v1::ChangeVmRequest { id, name, generation }).await,
                     Goal::Stopped => service.stop(v1::ChangeVmRequest { id, name, generation }).await,
+                    Goal::Paused => service.pause(v1::ChangeVmRequest { id, name, generation }).await,
+                    Goal::Resumed => service.resume(v1::ChangeVmRequest { id, name, generation }).await,
                     Goal::Moved { to, live, .. } => {
                         let to = to.map(|node| node.0);
                         let request = v1::MoveVmRequest { id, name, generation, to, live, restart: false };
@@ -434,6 +444,21 @@ fn outcome(vm: &VmView, generation: u64, goal: Goal) -> Option<Result<(), CliErr
     if matches!(goal, Goal::Moved { .. } | Goal::Restarted) && vm.wanted == Wanted::Stopped && !vm.deleting {
         return Some(Ok(())); // Only running VMs move.
     }
+    let name = &vm.name;
+    let refuse = |reason| Some(Err(CliError::WrongState(reason)));
+    match goal {
+        Goal::Paused if !vm.paused => {
+            return refuse(format!("VM \"{name}\" is {}: only a running VM can be paused.", vm.phase));
+        }
+        Goal::Running if vm.paused => {
+            return refuse(format!("VM \"{name}\" is paused. Run \"blixard vm resume {name}\"."));
+        }
+        Goal::Paused | Goal::Resumed => {
+            let is_reached = (vm.phase == Phase::Paused) == (goal == Goal::Paused);
+            return (is_reached && vm.observed_generation.0 >= generation).then_some(Ok(()));
+        }
+        _ => {}
+    }
     let wanted = if goal.is_running() { Wanted::Running } else { Wanted::Stopped };
     if !goal.is_deleted() && (vm.wanted != wanted || vm.deleting) {
         let how = match (vm.deleting, vm.wanted) {
@@ -466,7 +491,7 @@ fn outcome(vm: &VmView, generation: u64, goal: Goal) -> Option<Result<(), CliErr
 }
 
 /// The state of a VM in words, such as `preparing on node 2 (building the image)`.
-fn describe(vm: &VmView, generation: u64) -> String {
+pub(super) fn describe(vm: &VmView, generation: u64) -> String {
     let host = vm.assigned.map(|(node, _)| format!(" on node {}", node.0)).unwrap_or_default();
     if vm.observed_generation.0 < generation && vm.reason.is_empty() {
         return match vm.assigned {

@@ -1,8 +1,11 @@
 //! VM files: what `blixard vm create --config FILE` reads. `docs/operate/reference/vm-file.md` documents them.
 
+mod print;
+mod section;
+
 use std::collections::BTreeMap;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use blixard_node::secrets::{Secret, Secrets};
 use blixard_node::spec::{
@@ -19,14 +22,19 @@ use crate::hypervisor::payload::with_schedule;
 use crate::hypervisor::pools;
 use crate::hypervisor::process::ProcessSpec;
 use crate::hypervisor::qemu::QemuSpec;
+use section::Section;
 
-/// The content of a VM file.
+pub use print::print;
+
+/// A VM in a VM file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VmFile {
     /// The VM's name, if the file has one.
     pub name: Option<String>,
     /// The spec.
     pub spec: VmSpec,
+    /// Whether `blixard apply` starts the VM if it is stopped.
+    pub start: bool,
 }
 
 /// The keys of a VM file.
@@ -34,6 +42,7 @@ pub struct VmFile {
 #[serde(deny_unknown_fields)]
 struct Keys {
     name: Option<String>,
+    start: Option<bool>,
     vcpus: Option<u32>,
     memory: Option<toml::Value>,
     hypervisor: Option<String>,
@@ -58,9 +67,9 @@ struct Keys {
     #[serde(default)]
     requires: BTreeMap<String, String>,
     snapshots: Option<Schedule>,
-    /// The file of each secret.
+    /// The file of each secret, or [`keep`].
     #[serde(default)]
-    secrets: BTreeMap<String, PathBuf>,
+    secrets: BTreeMap<String, toml::Value>,
     process: Option<toml::Table>,
     qemu: Option<toml::Table>,
     #[serde(rename = "microvm-nix")]
@@ -78,13 +87,37 @@ struct PortKeys {
     protocol: Option<String>,
 }
 
-/// Reads a VM file. `name` is for error messages. Paths in it are relative to `folder`.
+/// Reads a file with a single VM. `name` is for error messages. Paths in it are relative to `folder`.
 ///
 /// # Errors
 ///
 /// The first error, with its place.
 pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> {
+    read_vm(&Section::new(&File::parse(name, text)?, ""), folder)
+}
+
+/// Reads a file with a single VM, or with a table `[[vm]]` for each.
+///
+/// # Errors
+///
+/// The first error, with its place.
+pub fn read_all(name: &str, text: &str, folder: &Path) -> Result<Vec<VmFile>, FileError> {
     let file = File::parse(name, text)?;
+    if !file.contains("vm") {
+        return Ok(vec![read_vm(&Section::new(&file, ""), folder)?]);
+    }
+    if let Some(key) = file.keys("").find(|key| *key != "vm") {
+        let usage = format!("belongs to no VM: move it below a [[vm]], and write a table as [vm.{key}]");
+        return Err(file.error(key, usage));
+    }
+    let read = |path: &String| {
+        let vm = read_vm(&Section::new(&file, path), folder)?;
+        if vm.name.is_some() { Ok(vm) } else { Err(file.error(path, "the key `name` is missing")) }
+    };
+    file.tables("vm").iter().map(read).collect()
+}
+
+fn read_vm(file: &Section<'_>, folder: &Path) -> Result<VmFile, FileError> {
     let keys: Keys = file.read("")?;
     let vcpus = keys.vcpus.unwrap_or(1);
     if vcpus == 0 {
@@ -98,7 +131,7 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
     let failover = [("move", FailoverPolicy::Move), ("wait", FailoverPolicy::Wait)];
     let isolation =
         [("run", Some(Isolation::Run)), ("freeze", Some(Isolation::Freeze)), ("stop", Some(Isolation::Stop))];
-    let (hypervisor, payload) = backend(&file, &keys, folder)?;
+    let (hypervisor, payload) = backend(file, &keys, folder)?;
     if keys.snapshots.is_some()
         && ["qemu", "cloud-hypervisor"].contains(&&*hypervisor)
         && kept_disk(&hypervisor, &payload).is_none()
@@ -115,26 +148,26 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
         let why = format!("the VM starts only where its disk {disk:?} is: {fix}");
         return Err(file.error("local_volume", why));
     }
-    let mut secrets = secrets(&file, &hypervisor, &keys.secrets, folder)?;
+    let mut secrets = secrets(file, &hypervisor, &keys.secrets, folder)?;
     if hypervisor == "qemu" && file.contains("qemu.cloud_init") {
         let identity = new_identity().map_err(|reason| file.error("qemu.cloud_init", reason))?;
         secrets.insert(Secrets::IDENTITY.into(), identity);
     }
-    let health = health_check(&file, &keys)?;
+    let health = health_check(file, &keys)?;
     let network = keys.qemu.as_ref().and_then(|table| table.get("network")?.as_str());
     let mut requires = keys.requires;
     requires.extend(pools(&hypervisor, &payload).map(|pool| (pools::label(&pool), "true".into())));
     let spec = VmSpec {
-        resources: Resources { vcpus, memory_mib: memory(&file, "memory", keys.memory.as_ref())? },
+        resources: Resources { vcpus, memory_mib: memory(file, "memory", keys.memory.as_ref())? },
         health,
-        balloon_mib: keys.balloon.as_ref().map(|size| memory(&file, "balloon", Some(size))).transpose()?,
+        balloon_mib: keys.balloon.as_ref().map(|size| memory(file, "balloon", Some(size))).transpose()?,
         private_network: hypervisor == "qemu" && network == Some("private"),
         requires,
-        restart: choice(&file, "restart", keys.restart.as_deref(), &restart)?,
-        failover: choice(&file, "failover", keys.failover.as_deref(), &failover)?,
-        on_isolation: choice(&file, "on_isolation", keys.on_isolation.as_deref(), &isolation)?,
+        restart: choice(file, "restart", keys.restart.as_deref(), &restart)?,
+        failover: choice(file, "failover", keys.failover.as_deref(), &failover)?,
+        on_isolation: choice(file, "on_isolation", keys.on_isolation.as_deref(), &isolation)?,
         local_volume: keys.local_volume.unwrap_or(false),
-        ports: ports(&file, &keys.ports)?,
+        ports: ports(file, &keys.ports)?,
         hypervisor,
         payload,
         secrets: Secrets::Open(secrets),
@@ -147,7 +180,7 @@ pub fn read(name: &str, text: &str, folder: &Path) -> Result<VmFile, FileError> 
     };
     spec.validate().map_err(|reason| file.error("", reason))?;
     crate::hypervisor::guests::check(&spec).map_err(|reason| file.error("", reason))?;
-    Ok(VmFile { name: keys.name, spec })
+    Ok(VmFile { name: keys.name, spec, start: keys.start.unwrap_or(true) })
 }
 
 /// Reads a NixOS module that a VM is built from.
@@ -169,7 +202,7 @@ pub fn read_module(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-fn health_check(file: &File<'_>, keys: &Keys) -> Result<Option<HealthCheck>, FileError> {
+fn health_check(file: &Section<'_>, keys: &Keys) -> Result<Option<HealthCheck>, FileError> {
     let time = |key: &str, text: Option<&str>| match text.map(humantime::parse_duration) {
         None => Ok(None),
         Some(_) if keys.wait.is_none() => {
@@ -187,7 +220,7 @@ fn health_check(file: &File<'_>, keys: &Keys) -> Result<Option<HealthCheck>, Fil
     }))
 }
 
-fn memory(file: &File<'_>, key: &str, value: Option<&toml::Value>) -> Result<u64, FileError> {
+fn memory(file: &Section<'_>, key: &str, value: Option<&toml::Value>) -> Result<u64, FileError> {
     let mib = match value {
         Some(toml::Value::String(text)) => parse_memory(text),
         Some(value) => value.as_integer().and_then(|mib| mib.try_into().ok()),
@@ -216,9 +249,9 @@ fn pools(hypervisor: &str, payload: &str) -> impl Iterator<Item = String> {
 
 /// Reads the files of all secrets.
 fn secrets(
-    file: &File<'_>,
+    file: &Section<'_>,
     hypervisor: &str,
-    paths: &BTreeMap<String, PathBuf>,
+    paths: &BTreeMap<String, toml::Value>,
     folder: &Path,
 ) -> Result<BTreeMap<String, Secret>, FileError> {
     if paths.contains_key(Secrets::IDENTITY) {
@@ -228,12 +261,21 @@ fn secrets(
     if !paths.is_empty() && !["process", "qemu"].contains(&hypervisor) {
         return Err(file.error("secrets", format!("{hypervisor} cannot pass them to a guest; qemu can")));
     }
-    let read = |(name, path): (&String, &PathBuf)| {
-        let value = read_secret(&folder.join(path));
+    let read = |(name, path): (&String, &toml::Value)| {
+        let value = match path {
+            toml::Value::String(path) => read_secret(&folder.join(path)),
+            other if *other == keep() => Ok(Secret::default()),
+            _ => Err("write the path of a file, or { keep = true } for the current value".into()),
+        };
         let value = value.map_err(|reason| file.error(&format!("secrets.{name}"), reason))?;
         Ok((name.clone(), value))
     };
     paths.iter().map(read).collect()
+}
+
+/// The notation for a secret that keeps its value. In a spec, such a secret is empty.
+fn keep() -> toml::Value {
+    toml::Table::from_iter([("keep".to_owned(), true.into())]).into()
 }
 
 /// The secret from which a VM's SSH keys follow.
@@ -256,12 +298,15 @@ fn read_secret(path: &Path) -> Result<Secret, String> {
             path.display()
         ));
     }
+    if value.is_empty() {
+        return Err(format!("{} is empty: write the secret into it", path.display()));
+    }
     Ok(value.into())
 }
 
 /// The value that stands for `word`, or the default if there is no word.
 fn choice<T: Copy + Default>(
-    file: &File<'_>,
+    file: &Section<'_>,
     path: &str,
     word: Option<&str>,
     choices: &[(&str, T)],
@@ -272,7 +317,7 @@ fn choice<T: Copy + Default>(
     choice.ok_or_else(|| file.error(path, unknown_value(word, &known())))
 }
 
-fn ports(file: &File<'_>, values: &[toml::Value]) -> Result<Vec<Port>, FileError> {
+fn ports(file: &Section<'_>, values: &[toml::Value]) -> Result<Vec<Port>, FileError> {
     let mut ports: Vec<Port> = Vec::new();
     for (number, value) in values.iter().enumerate() {
         let path = format!("ports.{number}");
@@ -300,7 +345,7 @@ fn ports(file: &File<'_>, values: &[toml::Value]) -> Result<Vec<Port>, FileError
 }
 
 /// The name of the VM's hypervisor, and its table as text.
-fn backend(file: &File<'_>, keys: &Keys, folder: &Path) -> Result<(String, String), FileError> {
+fn backend(file: &Section<'_>, keys: &Keys, folder: &Path) -> Result<(String, String), FileError> {
     let tables = [
         ("process", &keys.process),
         ("qemu", &keys.qemu),
@@ -351,7 +396,7 @@ fn backend(file: &File<'_>, keys: &Keys, folder: &Path) -> Result<(String, Strin
 }
 
 /// Makes the paths in a `[microvm-nix]` table independent of `folder`, and replaces the path of a module by its text.
-fn resolve(file: &File<'_>, table: &mut toml::Table, folder: &Path) -> Result<(), FileError> {
+fn resolve(file: &Section<'_>, table: &mut toml::Table, folder: &Path) -> Result<(), FileError> {
     for key in ["flake", "base"] {
         if let Some(toml::Value::String(reference)) = table.get_mut(key) {
             *reference = NixSpec::absolute(reference, folder);

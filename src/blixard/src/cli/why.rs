@@ -150,6 +150,7 @@ impl Show for Why {
         if let Some(host) = &self.host {
             line("its host", host);
         }
+        self.vm.guest_lines().for_each(|(key, value)| line(key, &value));
         line("lease", self.lease);
         for host in &self.others {
             line(&format!("node {}", host.node), host.lacks.as_deref().unwrap_or("could take it"));

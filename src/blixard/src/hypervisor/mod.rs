@@ -19,6 +19,7 @@ pub mod guests;
 mod host_thread;
 pub mod image_store;
 pub mod images;
+pub mod installs;
 pub mod live_moves;
 pub mod microvm_nix;
 mod network;
@@ -35,6 +36,7 @@ mod secrets;
 pub mod supervisor_protocol;
 mod systemd;
 pub mod tool;
+pub mod usage;
 mod volume_lock;
 pub mod volumes;
 

@@ -37,9 +37,14 @@ const WITH_CONNECTION: &str = "exec \"$0\" \"$@\" --fd 3 3<&0 </dev/null";
 /// Time that `passt` has to open its ports. It takes 30 ms.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why this host cannot use `passt`, if so. The test runs only once in this process.
+/// Why this host cannot use `passt`, if so. The test runs only once in this process, when `passt` is
+/// installed.
 pub fn cached() -> &'static Result<(), String> {
     static FOUND: OnceLock<Result<(), String>> = OnceLock::new();
+    static MISSING: OnceLock<Result<(), String>> = OnceLock::new();
+    if FOUND.get().is_none() && tool::find("passt").is_none() {
+        return MISSING.get_or_init(|| Err("passt is not installed".into()));
+    }
     FOUND.get_or_init(|| start(&command([])?, "").map(drop))
 }
 

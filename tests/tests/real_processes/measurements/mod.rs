@@ -8,6 +8,7 @@
 //!
 //! `BLIXARD_ROUNDS` sets the number of rounds.
 
+mod apply;
 mod dashboard;
 mod failover;
 mod hundred;

@@ -14,6 +14,7 @@ pub(super) mod logs;
 mod socket;
 mod ssh;
 mod tail;
+mod usage;
 
 use std::error::Error as _;
 use std::pin::Pin;

@@ -32,7 +32,7 @@ pub(in crate::cli) async fn default_servers() -> Result<Vec<String>, CliError> {
 }
 
 /// Leaves out daemons that do not answer, or have not joined a cluster yet, if there are others.
-async fn of_one_cluster(servers: Vec<String>) -> Result<Vec<String>, CliError> {
+pub(in crate::cli) async fn of_one_cluster(servers: Vec<String>) -> Result<Vec<String>, CliError> {
     let mut greetings = JoinSet::new();
     for server in servers.iter().cloned() {
         greetings.spawn(async move { (greet(&server).await, server) });

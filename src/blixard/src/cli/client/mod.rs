@@ -3,6 +3,7 @@
 mod connect;
 mod known_members;
 mod local_servers;
+mod pipeline;
 
 use std::future::Future;
 use std::time::Duration;
@@ -24,8 +25,9 @@ use super::output::Output;
 use known_members::KnownMembers;
 
 pub(super) use connect::{Greeting, greet};
-pub(super) use local_servers::default_servers;
+pub(super) use local_servers::{default_servers, of_one_cluster};
 
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one member may take to answer: longer than it waits for the leader.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);
 /// How long a connected member may take even if `--timeout` is nearly over. The last look at the
@@ -67,6 +69,8 @@ pub(super) struct Client {
     /// The value of `--timeout`, or a year if that is longer: it must be possible to add it to a
     /// clock.
     time: Duration,
+    /// Whether `time` begins again with each progress, because the user has set no limit.
+    is_patient: bool,
     began: Instant,
     deadline: Instant,
     session: Option<(ClientId, Revision)>,
@@ -131,11 +135,24 @@ impl Client {
             known: KnownMembers::load(),
             reached: false,
             time,
+            is_patient: false,
             began: now,
             deadline: now + time,
             session: None,
             sequence: 0,
             output,
+        }
+    }
+
+    /// A client for a command without `--timeout`.
+    pub(super) fn patient(servers: &[String], output: Output) -> Self {
+        Self { is_patient: true, ..Self::new(servers, DEFAULT_TIMEOUT, output) }
+    }
+
+    /// Notes that long work advances. Only an explicit `--timeout` ends such work.
+    pub(super) fn note_progress(&mut self) {
+        if self.is_patient {
+            self.restart_timeout();
         }
     }
 
@@ -163,6 +180,14 @@ impl Client {
     /// A VM.
     pub(super) async fn get(&mut self, name: &str, stale: bool) -> Result<VmView, CliError> {
         Ok(self.get_at(name, stale).await?.1)
+    }
+
+    /// A VM, if it exists.
+    pub(super) async fn find(&mut self, name: &str) -> Result<Option<VmView>, CliError> {
+        match self.get(name, false).await {
+            Err(CliError::Request(error)) if matches!(*error, RequestError::VmNotFound { .. }) => Ok(None),
+            found => found.map(Some),
+        }
     }
 
     /// A VM, and the revision of the state that it is from.

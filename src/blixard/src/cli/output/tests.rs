@@ -12,12 +12,12 @@ use blixard_node::time::{Duration, WallMs};
 use expect_test::{Expect, expect};
 
 use super::*;
-use crate::cli::view::PortRow;
+use crate::cli::view::{PortRow, Vm, VmDetail, VmList};
 
 const NOW: u64 = 1_800_000_000_000;
 
 fn output(format: Format) -> Output {
-    Output { format, color: false, now_ms: NOW }
+    Output { color: false, ..Output::new(format, NOW) }
 }
 
 fn check(format: Format, shown: &impl Show, expected: Expect) {

@@ -15,7 +15,7 @@ fn file_with_all_keys() {
         "name = 'web'\nvcpus = 2\nmemory = '2GiB'\nhypervisor = 'process'\nrestart = 'never'\nfailover = 'wait'\n\
          local_volume = true\n[requires]\nzone = 'a'\n[process]\ncommand = ['sleep', '9']\nenv = { A = 'b' }\n",
         expect![[
-            r#"VmFile { name: Some("web"), spec: VmSpec { resources: Resources { vcpus: 2, memory_mib: 2048 }, requires: {"zone": "a"}, restart: Never, failover: Wait, local_volume: true, hypervisor: "process", payload: "command = [\"sleep\", \"9\"]\n\n[env]\nA = \"b\"\n", ports: [], secrets: Open({}), on_isolation: None, scheduling: Scheduling { labels: {}, priority: 0, spread: "", anti_affinity: "" }, health: None, balloon_mib: None, private_network: false } }"#
+            r#"VmFile { name: Some("web"), spec: VmSpec { resources: Resources { vcpus: 2, memory_mib: 2048 }, requires: {"zone": "a"}, restart: Never, failover: Wait, local_volume: true, hypervisor: "process", payload: "command = [\"sleep\", \"9\"]\n\n[env]\nA = \"b\"\n", ports: [], secrets: Open({}), on_isolation: None, scheduling: Scheduling { labels: {}, priority: 0, spread: "", anti_affinity: "" }, health: None, balloon_mib: None, private_network: false }, start: true }"#
         ]],
     );
 }
@@ -57,7 +57,7 @@ fn missing_keys_have_their_defaults() {
     check(
         "memory = 64\nprocess.command = ['true']",
         expect![[
-            r#"VmFile { name: None, spec: VmSpec { resources: Resources { vcpus: 1, memory_mib: 64 }, requires: {}, restart: Always, failover: Move, local_volume: false, hypervisor: "process", payload: "command = [\"true\"]\n", ports: [], secrets: Open({}), on_isolation: None, scheduling: Scheduling { labels: {}, priority: 0, spread: "", anti_affinity: "" }, health: None, balloon_mib: None, private_network: false } }"#
+            r#"VmFile { name: None, spec: VmSpec { resources: Resources { vcpus: 1, memory_mib: 64 }, requires: {}, restart: Always, failover: Move, local_volume: false, hypervisor: "process", payload: "command = [\"true\"]\n", ports: [], secrets: Open({}), on_isolation: None, scheduling: Scheduling { labels: {}, priority: 0, spread: "", anti_affinity: "" }, health: None, balloon_mib: None, private_network: false }, start: true }"#
         ]],
     );
 }
@@ -71,7 +71,7 @@ fn errors_name_the_place_and_the_fix() {
     check(
         "memory = 64\ncolour = 'red'\n[process]\ncommand = ['true']",
         expect![
-            "web.toml:2:1: unknown key `colour`; known here: name, vcpus, memory, hypervisor, restart, failover, on_isolation, local_volume, wait, boot_timeout, unhealthy_after, balloon, labels, priority, spread, anti_affinity, ports, requires, snapshots, secrets, process, qemu, microvm-nix, cloud-hypervisor"
+            "web.toml:2:1: unknown key `colour`; known here: name, start, vcpus, memory, hypervisor, restart, failover, on_isolation, local_volume, wait, boot_timeout, unhealthy_after, balloon, labels, priority, spread, anti_affinity, ports, requires, snapshots, secrets, process, qemu, microvm-nix, cloud-hypervisor"
         ],
     );
     check(
@@ -251,7 +251,7 @@ fn snapshots_are_a_part_of_the_payload_that_hypervisors_skip() {
     check(
         text,
         expect![[
-            r#"VmFile { name: None, spec: VmSpec { resources: Resources { vcpus: 1, memory_mib: 64 }, requires: {}, restart: Always, failover: Move, local_volume: false, hypervisor: "process", payload: "command = [\"true\"]\n[snapshots]\nevery = \"1h\"\nkeep = 24\n", ports: [], secrets: Open({}), on_isolation: None, scheduling: Scheduling { labels: {}, priority: 0, spread: "", anti_affinity: "" }, health: None, balloon_mib: None, private_network: false } }"#
+            r#"VmFile { name: None, spec: VmSpec { resources: Resources { vcpus: 1, memory_mib: 64 }, requires: {}, restart: Always, failover: Move, local_volume: false, hypervisor: "process", payload: "command = [\"true\"]\n[snapshots]\nevery = \"1h\"\nkeep = 24\n", ports: [], secrets: Open({}), on_isolation: None, scheduling: Scheduling { labels: {}, priority: 0, spread: "", anti_affinity: "" }, health: None, balloon_mib: None, private_network: false }, start: true }"#
         ]],
     );
     for (wrong, error) in [

@@ -1,7 +1,9 @@
 //! Runs client commands like a user, against a fake cluster whose answers the test chooses.
 
 mod fake_cluster;
+mod files;
 mod members;
+mod selections;
 mod servers;
 mod sources;
 
@@ -309,10 +311,10 @@ fn list_has_each_vm_once_if_the_second_page_is_from_a_member_without_pages() {
     cli.show("vm list");
     cli.check(&expect![[r#"
         $ vm list
-        out: NAME  PHASE    WANTED   NODE  VCPUS  MEMORY  HYPERVISOR  RESTARTS  SINCE  REASON
-        out: db    stopped  stopped  -     1      64MiB   process     0         0s
-        out: mail  stopped  stopped  -     1      64MiB   process     0         0s
-        out: web   stopped  stopped  -     1      64MiB   process     0         0s
+        out: NAME  PHASE    NODE  RESTARTS  SINCE  REASON
+        out: db    stopped  -     0         0s
+        out: mail  stopped  -     0         0s
+        out: web   stopped  -     0         0s
         exit: 0
     "#]]);
 }
@@ -382,12 +384,12 @@ fn start_fails_if_the_vm_has_ended_since() {
 #[test]
 fn unknown_command_gets_the_name_of_the_right_one() {
     let cli = TestCli::new();
-    for args in ["vm rm web", "vm show web", "start web", "ls", "vm sing", "cluster add 2"] {
+    for args in ["vm remove web", "vm info web", "start web", "ls", "vm sing", "cluster add 2"] {
         cli.show(args);
     }
     cli.check(&expect![[r#"
-        $ vm rm web
-        err: error: unrecognized subcommand 'rm'
+        $ vm remove web
+        err: error: unrecognized subcommand 'remove'
         err: 
         err:   tip: run 'blixard vm delete'
         err: 
@@ -395,8 +397,8 @@ fn unknown_command_gets_the_name_of_the_right_one() {
         err: 
         err: For more information, try '--help'.
         exit: 2
-        $ vm show web
-        err: error: unrecognized subcommand 'show'
+        $ vm info web
+        err: error: unrecognized subcommand 'info'
         err: 
         err:   tip: run 'blixard vm status'
         err: 
@@ -416,7 +418,7 @@ fn unknown_command_gets_the_name_of_the_right_one() {
         $ ls
         err: error: unrecognized subcommand 'ls'
         err: 
-        err:   tip: run 'blixard vm list'
+        err:   tip: run 'blixard vm ls'
         err: 
         err: Usage: blixard <COMMAND>
         err: 
@@ -446,7 +448,7 @@ fn restart_waits_until_the_vm_runs_again() {
     let cli = TestCli::new();
     cli.run("vm create web --config vm.toml");
     cli.run("vm start web");
-    cli.state(|state| state.phases = [v1::Phase::Stopping, v1::Phase::Starting].into());
+    cli.state(|state| state.phases = [v1::Phase::Running, v1::Phase::Stopping, v1::Phase::Starting].into());
     cli.show("vm restart web");
     cli.state(|state| assert!(matches!(&state.moves[..], [sent] if sent.restart), "{:?}", state.moves));
     cli.check(&expect![[r#"
@@ -483,7 +485,7 @@ fn logout_deletes_only_the_key_of_the_named_cluster() {
 }
 
 #[test]
-fn bash_completes_commands_and_options() {
+fn bash_completes_commands_options_and_names() {
     // Calls the function that the script has registered, as the tab key does.
     let tab = r#"
         source ./completions
@@ -495,10 +497,24 @@ fn bash_completes_commands_and_options() {
     let cli = TestCli::new();
     let script = cli.command("completions bash").output().unwrap().stdout;
     cli.write("completions", &String::from_utf8_lossy(&script));
-    for (typed, word) in [("clu", "cluster"), ("vm resta", "restart"), ("host rebalance --dr", "--dry-run")] {
+    cli.run("vm create web --config vm.toml");
+    let programs = std::path::Path::new(env!("CARGO_BIN_EXE_blixard")).parent().unwrap();
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    for (typed, word) in [
+        ("vm stop w", "web"),
+        ("why w", "web"),
+        ("vm move web --to ", "2"),
+        ("vm create w", ""),
+        ("clu", "cluster"),
+        ("vm resta", "restart"),
+        ("host rebalance --dr", "--dry-run"),
+    ] {
         let mut bash = Command::new("bash");
         bash.args(["-c", tab, "bash", "blixard"]).args(typed.split(' ')).current_dir(cli.folder.path());
-        let output = bash.output().unwrap();
+        bash.env_clear().env("PATH", &path).env("BLIXARD_SERVER", &cli.address);
+        // A completion waits only a second, which a busy machine can miss.
+        let mut attempts = std::iter::repeat_with(|| bash.output().unwrap()).enumerate();
+        let (_, output) = attempts.find(|(number, output)| *number == 3 || output.stdout.len() > 1).unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), word, "{}", printed(&output));
     }
 }

@@ -167,10 +167,10 @@ fn status_without_a_leader_shows_which_members_answer_and_when_vms_stop() {
     two.check(
         "vm list --stale",
         expect![[r#"
-        out: NAME  PHASE    WANTED   NODE  VCPUS  MEMORY  HYPERVISOR  RESTARTS  SINCE  REASON
-        out: web   stopped  stopped  -     1      64MiB   process     0         0s
-        err: old copy of the state, from node 1: phases may be wrong
-        exit: 0
-    "#]],
+            out: NAME  PHASE    NODE  RESTARTS  SINCE  REASON
+            out: web   stopped  -     0         0s
+            err: old copy of the state, from node 1: phases may be wrong
+            exit: 0
+        "#]],
     );
 }

@@ -160,6 +160,7 @@ fn update_shows_the_fields_that_differ() {
         out:       "after": "[\"false\"]"
         out:     }
         out:   ],
+        out:   "restart": [],
         out:   "packages": null
         out: }
         exit: 0

@@ -250,6 +250,7 @@ in
         lib.optionals (offers "qemu") [
           pkgs.qemu_kvm
           pkgs.passt
+          pkgs.gnupg
         ]
         ++ lib.optional (offers "cloud-hypervisor") pkgs.cloud-hypervisor
         ++ lib.optionals (offers "microvm-nix") [

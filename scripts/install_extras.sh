@@ -8,6 +8,7 @@ set -euo pipefail
 declare -A package=(
     [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [as]=binutils [nix]=nix-bin [ip]=iproute2
     [passt]=passt [chromium]=chromium [chromedriver]=chromium-driver
+    [gpg]=gpg [gpg-agent]=gpg-agent [gpgv]=gpgv [xz]=xz-utils [zstd]=zstd
 )
 look() {
     missing=()
@@ -52,19 +53,22 @@ if [[ $(passt --help 2>&1) != *--map-host-loopback* && $(id -u) -eq 0 ]] && comm
     fi
 fi
 
-# Only this program of the package, because the package also starts a server.
-install_promtool() {
+# Only one program of a package, because the package also starts a server.
+install_program() {
     local folder result=0
     folder=$(mktemp -d)
-    (cd "$folder" && apt-get "${options[@]}" download prometheus && dpkg -x prometheus_*.deb . &&
-        cp usr/bin/promtool /usr/local/bin/) >/dev/null 2>&1 || result=$?
+    (cd "$folder" && apt-get "${options[@]}" download "$2" && dpkg -x ./*.deb . &&
+        cp "usr/bin/$1" /usr/local/bin/) >/dev/null 2>&1 || result=$?
     rm -r "$folder"
     return $result
 }
-if ! command -v promtool >/dev/null; then
-    if [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null && install_promtool; then
-        echo "extras: installed promtool"
+for pair in promtool:prometheus docker-registry:docker-registry; do
+    program=${pair%:*}
+    if command -v "$program" >/dev/null; then
+        continue
+    elif [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null && install_program "$program" "${pair#*:}"; then
+        echo "extras: installed $program"
     else
-        echo "extras: promtool (Debian package prometheus) is missing: the test of the alerts will be skipped"
+        echo "extras: $program (Debian package ${pair#*:}) is missing: tests that need it will be skipped"
     fi
-fi
+done

@@ -173,6 +173,16 @@ jobs:
           path: target/fuzz/failures
           if-no-files-found: ignore
 
+  oci-image:
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: sudo scripts/install_extras.sh && scripts/oci_kernel.sh
+      - name: An OCI image boots with the kernel of the catalogue
+        run: cargo test --locked -p blixard-tests --test real_processes -- --ignored images::oci
+
   microvm-nix:
     runs-on: ubuntu-latest
     steps:

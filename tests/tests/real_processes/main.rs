@@ -22,6 +22,7 @@ mod frozen_vms;
 mod full_disk;
 mod guest_output;
 mod history;
+mod images;
 mod invites;
 mod journal;
 mod large_state;

@@ -79,6 +79,9 @@ async fn person_may_do_what_the_role_permits_until_access_is_revoked() {
     assert_eq!(log_in(&thief).0, 8, "the login works once");
 
     assert_eq!(alice.run("vm list").0, 0);
+    for command in ["image list", "image pull debian/13", "image publish web", "image delete base"] {
+        assert_eq!(alice.run(command).0, 8, "a viewer: {command}");
+    }
     let (code, said) = alice.run("cluster invite --no-wait");
     assert!(code == 8 && said.contains("BLX-ACCESS-002"), "{said}");
     root(&cluster, "cluster grant alice --role admin");

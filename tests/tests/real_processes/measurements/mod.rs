@@ -12,6 +12,7 @@ mod apply;
 mod dashboard;
 mod failover;
 mod hundred;
+mod image_distribution;
 mod large_state;
 mod leader_killed;
 mod list;

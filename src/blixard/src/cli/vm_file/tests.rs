@@ -218,7 +218,10 @@ fn errors_in_hypervisor_tables_name_the_place() {
             r#"web.toml:2:16: `local_volume`: the VM starts only where its disk "a" is: remove local_volume = false, or add ephemeral = true to the disk if the VM can do without its content"#
         ]],
     );
-    check("memory = 64\n[qemu]\ncmdline = 'x'", expect!["web.toml:2:1: `qemu`: the key `kernel` is missing"]);
+    check(
+        "memory = 64\n[qemu]\ncmdline = 'x'",
+        expect!["web.toml:2:1: `qemu`: the VM has nothing to boot: add image, kernel or disks"],
+    );
 }
 
 #[test]

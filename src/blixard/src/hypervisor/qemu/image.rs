@@ -7,9 +7,9 @@ use std::path::Path;
 use super::QemuSpec;
 use crate::hypervisor::backend::Vm;
 use crate::hypervisor::image_store::cpio::{Cpio, PROGRAM};
-use crate::hypervisor::image_store::{Container, Kind, Part, Stored};
+use crate::hypervisor::image_store::{Container, Kind, Manifest, Part, Stored};
 use crate::hypervisor::images::Image;
-use crate::hypervisor::payload::check_text;
+use crate::hypervisor::payload::{check_name, check_text};
 use crate::hypervisor::volumes::{self, Disk, Format, Size};
 
 /// The volume that is created from the image.
@@ -26,6 +26,9 @@ impl QemuSpec {
     /// Checks the keys that say what to boot, and adds the root disk.
     pub(super) fn with_root_disk(mut self) -> Result<Self, String> {
         self.command.iter().try_for_each(|word| check_text("command", word))?;
+        for (name, value) in self.env.iter().filter(|_| self.cloud_init.is_none()) {
+            check_name("env", Some(name)).and_then(|()| check_text("env", value))?;
+        }
         if self.image.is_some() {
             let (size, ephemeral) = (self.disk.unwrap_or(ROOT_SIZE), self.ephemeral);
             let root = Disk {
@@ -58,7 +61,7 @@ impl QemuSpec {
     }
 
     /// Checks the keys that depend on the content of the image.
-    pub fn check_image(&self, manifest: &crate::hypervisor::image_store::Manifest) -> Result<(), String> {
+    pub fn check_image(&self, manifest: &Manifest) -> Result<(), String> {
         match &manifest.container {
             None if !self.command.is_empty() => Err("command needs an OCI image: remove it".into()),
             Some(_) if self.kernel.is_some() || self.initrd.is_some() => {

@@ -106,7 +106,12 @@ fn network_config(name: &VmName, spec: &QemuSpec) -> Value {
     let mut ethernets = json!({ "eth0": dhcp(&spec.mac.clone().unwrap_or_else(|| mac_address(name))) });
     match spec.network {
         Network::None => return json!({ "config": "disabled" }),
-        Network::Private => ethernets["eth1"] = dhcp(&private_nic::mac_address()),
+        Network::Private => {
+            ethernets["eth1"] = dhcp(&private_nic::mac_address());
+            ethernets["eth1"]["dhcp4-overrides"] = json!({ "use-domains": true });
+            // systemd would list this server first for programs that bypass it, and it knows no VMs.
+            ethernets["eth0"]["dhcp4-overrides"] = json!({ "use-dns": false });
+        }
         Network::User | Network::Tap | Network::Bridge => {}
     }
     json!({ "version": 2, "ethernets": ethernets })

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::cluster::Cluster;
 use crate::guest_output::build_guest;
+use crate::volume_copies::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_store_removes_only_unused_images() {
@@ -78,4 +79,17 @@ async fn copies_resume_are_verified_and_outlive_the_importing_host() {
     cluster.lose_host(1);
     cli(&cluster, 2, "vm start web --no-wait").unwrap();
     until_printed(&cluster, 2, "web", "name=web");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pinned_image_is_copied_to_a_host_that_joins_later() {
+    let mut cluster = Cluster::new(2);
+    cluster.start(1);
+    cluster.leader().await;
+    fs::write(cluster.folder().join("base.raw"), "system").unwrap();
+    let image = pinned(&cluster, "image import base.raw");
+    describe(&cluster, "web", "base", "");
+    cli(&cluster, 1, "vm create --config web.toml").unwrap();
+    cluster.start(2);
+    until("the new host has the image", || disk_of(&cluster, 2, &image).exists()).await;
 }

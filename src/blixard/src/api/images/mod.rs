@@ -3,6 +3,7 @@
 //! The replicated state has only the digests in specs. To find an image, a member asks all stores.
 
 mod pulling;
+mod repair;
 mod survey;
 mod transfer;
 mod uses;
@@ -146,10 +147,11 @@ impl ImageService for Services {
 }
 
 impl Services {
-    /// Lets the store reach the other members.
+    /// Lets the store reach the other members, and starts to replace lost copies.
     pub(super) fn connect_image_store(&self) {
         if let Some(store) = &self.images.store {
             store.connect(Members { shared: Arc::downgrade(&self.0), runtime: Handle::current() });
+            tokio::spawn(repair::run(Arc::downgrade(&self.0)));
         }
     }
 
@@ -166,7 +168,7 @@ impl Services {
 }
 
 impl Api {
-    /// Runs an operation that takes a moment.
+    /// Runs an operation that blocks.
     async fn in_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T> + Send + 'static,

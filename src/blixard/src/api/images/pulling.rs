@@ -154,7 +154,13 @@ impl Job<'_> {
     }
 
     /// Lets further hosts copy an image.
-    fn spread(&self, survey: &Survey, digest: &str, copies: usize, pulled: &mut PulledImage) -> Result<()> {
+    pub(super) fn spread(
+        &self,
+        survey: &Survey,
+        digest: &str,
+        copies: usize,
+        pulled: &mut PulledImage,
+    ) -> Result<()> {
         let mut others = shuffled(&survey.reached, digest);
         others.retain(|host| !pulled.nodes.contains(host));
         let mut reasons: Vec<_> =

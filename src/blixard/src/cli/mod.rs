@@ -64,7 +64,6 @@ mod why;
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::time::SystemTime;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
@@ -248,8 +247,7 @@ fn block_on(command: impl Future<Output = Exit>) -> ExitCode {
 }
 
 fn output(args: &args::ClientArgs) -> Output {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Output::new(args.format, u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
+    Output::new(args.format, 0).now()
 }
 
 /// The client and the output of a client command, and whether it waits for results.

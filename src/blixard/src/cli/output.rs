@@ -4,6 +4,7 @@ mod documents;
 mod vms;
 
 use std::io::{self, IsTerminal, Write};
+use std::time::SystemTime;
 
 use blixard_node::request::MemberView;
 use clap::ValueEnum;
@@ -54,6 +55,12 @@ impl Output {
     pub(super) fn new(format: Format, now_ms: u64) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { format, color: !no_color && io::stdout().is_terminal(), now_ms, is_quiet: false, lists: false }
+    }
+
+    /// The same with ages as of now.
+    pub(super) fn now(self) -> Self {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        Self { now_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX), ..self }
     }
 
     /// The same without progress.
@@ -465,7 +472,8 @@ pub(super) fn span(ms: u64) -> String {
 
 /// A table without spaces before its first column and after its last one.
 pub(super) fn trimmed(table: &Table) -> String {
-    table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned() + "\n").collect()
+    // In a cell with a style, the space follows the escape sequence.
+    table.lines().map(|line| line.replacen(' ', "", 1).trim_end().to_owned() + "\n").collect()
 }
 
 #[cfg(test)]

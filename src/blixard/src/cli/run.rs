@@ -122,7 +122,7 @@ pub(super) async fn run(
         Some(watch) => wait::follow_one(client, output, watch).await?,
         None => client.find(name.as_str()).await?,
     };
-    vm.iter().for_each(|vm| output.show(&view::Vm::from(vm)));
+    vm.iter().for_each(|vm| output.now().show(&view::Vm::from(vm)));
     Ok(())
 }
 

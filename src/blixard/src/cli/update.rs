@@ -75,7 +75,7 @@ pub(super) async fn execute(
     if let Some(watch) = step.watch(false).filter(|_| wait)
         && let Some(vm) = wait::follow_one(client, output, watch).await?
     {
-        output.progress(view::Vm::from(&vm).table(output).trim_end());
+        output.progress(view::Vm::from(&vm).table(output.now()).trim_end());
     }
     Ok(())
 }

@@ -87,7 +87,7 @@ pub(super) async fn run(args: &WaitArgs, client: &mut Client, output: Output) ->
             Err(error) => failures.push((name, error)),
         }
     }
-    output.show_each(&vms);
+    output.now().show_each(&vms);
     report(output, &failures)
 }
 

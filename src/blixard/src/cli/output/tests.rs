@@ -178,9 +178,9 @@ fn results_as_tables() {
         output.render(&cluster()),
     ];
     expect![[r#"
-        NAME                    PHASE    WANTED   NODE  VCPUS  MEMORY  HYPERVISOR  RESTARTS  SINCE  REASON
-        a-database-with-a-name  pending  running  -     2      2GiB    process     4         2m     no host has room
-        web                     running  running  2     2      2GiB    process     0         2m
+        NAME                    PHASE    NODE  RESTARTS  SINCE  REASON
+        a-database-with-a-name  pending  -     4         2m     no host has room
+        web                     running  2     0         2m
 
         web: running on node 2 for 2m
           needs       2 vCPUs, 2GiB
@@ -252,6 +252,10 @@ fn results_as_json_and_yaml() {
                   "restarts": 0,
                   "since": "2027-01-15T07:57:30.000Z",
                   "artifact": null,
+                  "health": null,
+                  "rollout": null,
+                  "address": null,
+                  "paused": false,
                   "spec": {
                     "vcpus": 2,
                     "memory_mib": 2048,
@@ -268,6 +272,10 @@ fn results_as_json_and_yaml() {
                     "spread": "",
                     "anti_affinity": "",
                     "ports": [],
+                    "wait": null,
+                    "boot_timeout": null,
+                    "unhealthy_after": null,
+                    "balloon_mib": null,
                     "secrets": [],
                     "payload": "command = [\"sleep\", \"9\"]\n"
                   }
@@ -295,6 +303,10 @@ fn results_as_json_and_yaml() {
             restarts: 0
             since: "2027-01-15T07:57:30.000Z"
             artifact: null
+            health: null
+            rollout: null
+            address: null
+            paused: false
             spec:
               vcpus: 2
               memory_mib: 2048
@@ -310,6 +322,10 @@ fn results_as_json_and_yaml() {
               spread: ""
               anti_affinity: ""
               ports: []
+              wait: null
+              boot_timeout: null
+              unhealthy_after: null
+              balloon_mib: null
               secrets: []
               payload: |
                 command = ["sleep", "9"]

@@ -19,7 +19,7 @@ pub(super) struct Plan {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Entry {
     name: String,
-    /// One of [`ACTIONS`].
+    /// A word of [`ACTIONS`].
     action: &'static str,
     changes: Vec<Delta>,
     /// The changes for which the VM restarts.

@@ -7,7 +7,7 @@ set -euo pipefail
 
 declare -A package=(
     [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [as]=binutils [nix]=nix-bin [ip]=iproute2
-    [passt]=passt [chromium]=chromium [chromedriver]=chromium-driver
+    [ssh]=openssh-client [passt]=passt [chromium]=chromium [chromedriver]=chromium-driver
     [gpg]=gpg [gpg-agent]=gpg-agent [gpgv]=gpgv [xz]=xz-utils [zstd]=zstd
 )
 look() {

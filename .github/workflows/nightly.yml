@@ -183,6 +183,19 @@ jobs:
       - name: An OCI image boots with the kernel of the catalogue
         run: cargo test --locked -p blixard-tests --test real_processes -- --ignored images::oci
 
+  cloud-image:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: rust:1.95-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install -y mmdebstrap e2fsprogs openssh-client passt qemu-system-x86 qemu-utils
+      - run: scripts/debian_image.sh
+      - name: A real Debian with cloud-init, SSH and the guest agent
+        run: cargo test --locked -p blixard-tests --test real_processes cloud_image -- --ignored
+
   microvm-nix:
     runs-on: ubuntu-latest
     steps:

@@ -25,7 +25,7 @@ pub(crate) fn debian() -> Option<PathBuf> {
 
 /// Frequency of this machine's time stamp counter. Linux cannot measure it when QEMU emulates the
 /// CPU.
-fn tsc_khz() -> u64 {
+pub(crate) fn tsc_khz() -> u64 {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let mhz =
         info.lines().find_map(|line| line.strip_prefix("cpu MHz")?.split(':').nth(1)?.trim().parse().ok());

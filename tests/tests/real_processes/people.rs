@@ -12,7 +12,7 @@ use blixard_tests::binary::blixard;
 use super::cluster::Cluster;
 
 /// A user without rights on this machine.
-struct Person<'a> {
+pub(crate) struct Person<'a> {
     cluster: &'a Cluster,
     uid: u32,
     home: PathBuf,
@@ -20,7 +20,7 @@ struct Person<'a> {
 
 impl<'a> Person<'a> {
     /// None if this process cannot act as other users.
-    fn new(cluster: &'a Cluster, uid: u32) -> Option<Self> {
+    pub(crate) fn new(cluster: &'a Cluster, uid: u32) -> Option<Self> {
         let home = std::env::temp_dir().join(format!("blixard-person-{}-{uid}", std::process::id()));
         fs::create_dir_all(&home).unwrap();
         if chown(&home, Some(uid), Some(uid)).is_err() {
@@ -30,12 +30,16 @@ impl<'a> Person<'a> {
         Some(Self { cluster, uid, home })
     }
 
-    /// Runs a command. Returns its exit code and all that it prints.
-    fn run(&self, args: &str) -> (i32, String) {
+    pub(crate) fn command(&self, args: &str) -> Command {
         let mut command = Command::new(blixard());
         command.env_clear().env("HOME", &self.home).uid(self.uid).gid(self.uid).args(args.split(' '));
-        command.args(["--timeout", "10s", "--server", self.cluster.address(1)]);
-        outcome(command)
+        command.env("BLIXARD_TIMEOUT", "10s").env("BLIXARD_SERVER", self.cluster.address(1));
+        command
+    }
+
+    /// Runs a command. Returns its exit code and all that it prints.
+    fn run(&self, args: &str) -> (i32, String) {
+        outcome(self.command(args))
     }
 }
 
@@ -81,6 +85,10 @@ async fn person_may_do_what_the_role_permits_until_access_is_revoked() {
     assert_eq!(alice.run("vm list").0, 0);
     for command in ["image list", "image pull debian/13", "image publish web", "image delete base"] {
         assert_eq!(alice.run(command).0, 8, "a viewer: {command}");
+    }
+    for command in ["ssh web", "exec web --agent true"] {
+        let (code, said) = alice.run(command);
+        assert!(code == 255 && said.contains("BLX-ACCESS-002"), "{said}");
     }
     let (code, said) = alice.run("cluster invite --no-wait");
     assert!(code == 8 && said.contains("BLX-ACCESS-002"), "{said}");

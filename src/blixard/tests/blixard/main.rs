@@ -11,6 +11,7 @@ mod copy_speed;
 mod daemon;
 mod discovery;
 mod doctor;
+mod first_boot;
 mod guests;
 mod host;
 mod member_channel;

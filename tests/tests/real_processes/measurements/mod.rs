@@ -11,6 +11,7 @@
 mod apply;
 mod dashboard;
 mod failover;
+mod first_ssh;
 mod hundred;
 mod image_distribution;
 mod large_state;

@@ -25,6 +25,10 @@ const AGENT_MAX: Duration = Duration::from_secs(2);
 /// The part of an answer that is read, in bytes.
 const ANSWER_LEN_MAX: u64 = 4 << 10;
 
+/// The greeting, and the refusals of a busy OpenSSH. Strangers on a forwarded port can cause those, and must
+/// not get the VM restarted.
+const SSH_GREETINGS: [&str; 3] = ["SSH-", "Exceeded MaxStartups", "Not allowed at this time"];
+
 /// Checks a QEMU guest, which must accept a connection within `connect_max`. Without `access`, it checks
 /// a process on the host's loopback.
 pub async fn check(check: Check<'_>, access: Option<&Access>, connect_max: Duration) -> Result<(), String> {
@@ -59,7 +63,7 @@ async fn talk(check: Check<'_>, mut stream: impl AsyncRead + AsyncWrite + Unpin)
         Check::Ssh => {
             // A server may send other lines first.
             while let Some(line) = lines.next_segment().await? {
-                if line.starts_with(b"SSH-") {
+                if SSH_GREETINGS.iter().any(|greeting| line.starts_with(greeting.as_bytes())) {
                     return Ok(());
                 }
             }

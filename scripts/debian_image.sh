@@ -39,7 +39,7 @@ echo 'locale: false' >"$root/etc/cloud/cloud.cfg.d/10_no_locale.cfg"
 
 cat >"$root/tmp/grub.cfg" <<GRUB
 set root=(hd0,msdos1)
-linux /vmlinuz root=LABEL=root rw console=ttyS0 quiet
+linux /vmlinuz root=LABEL=root rw console=ttyS0 quiet no_timer_check
 initrd /initrd.img
 boot
 GRUB

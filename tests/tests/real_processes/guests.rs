@@ -87,7 +87,8 @@ async fn ports_and_balloon_change_while_the_vm_runs(network: &str) {
     if build_guest(cluster.folder()).is_none() {
         return;
     }
-    let (host, qemu) = (host(&cluster).to_owned(), payload(&debian).replace("quiet", "quiet serve=1"));
+    let (host, qemu) =
+        (host(&cluster).to_owned(), payload(&debian).replace("quiet", "quiet serve=1 no_timer_check"));
     let apply = |keys: &str| {
         let file = format!(
             "name = 'web'\nmemory = 256\nwait = 'ssh'\nfailover = 'wait'\n{keys}\n\

@@ -1,10 +1,9 @@
 //! Time from `blixard run` to the greeting of the guest's SSH server, and the same for QEMU by hand.
 
-use std::collections::VecDeque;
 use std::fs;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -14,11 +13,8 @@ use super::super::guests::{host, sh, shell};
 use super::super::linux::{debian, tsc_khz};
 use super::{Spread, rounds};
 
-/// Time between two connections, and so the error of the measurement.
-const INTERVAL: Duration = Duration::from_millis(20);
-
-/// The number of connections that wait for a greeting.
-const WAITING_MAX: usize = 100;
+/// Time between two looks at a guest's output, and so the error of the measurement.
+const INTERVAL: Duration = Duration::from_millis(5);
 
 const PORT: u16 = 7122;
 
@@ -27,7 +23,7 @@ const PORT: u16 = 7122;
 async fn run_to_first_ssh_connection() {
     let Some(debian) = debian() else { return };
     let cluster = Cluster::one().await;
-    let cmdline = format!("quiet serve=1 tsc_early_khz={} tsc=reliable", tsc_khz());
+    let cmdline = format!("quiet serve=1 no_timer_check tsc_early_khz={} tsc=reliable", tsc_khz());
     let prepare =
         format!("cp -r {debian:?} image; echo {cmdline} >image/cmdline; ssh-keygen -qt ed25519 -N '' -f key");
     sh(&cluster, 1, &prepare);
@@ -38,19 +34,24 @@ async fn run_to_first_ssh_connection() {
     sh(&cluster, 1, "blixard vm delete web");
     let (mut ours, mut returned, mut alone) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds(20) {
+        let known = runs(cluster.folder());
+        let output =
+            || Some(runs(cluster.folder()).iter().find(|run| !known.contains(run))?.1.join("output"));
         let began = Instant::now();
         let mut command = shell(&cluster, 1, &run).stdout(Stdio::null()).spawn().unwrap();
-        ours.push(first_greeting(host(&cluster), began).expect("no greeting"));
+        ours.push(first_greeting(host(&cluster), began, output).unwrap());
         assert!(command.wait().unwrap().success());
         returned.push(began.elapsed());
         sh(&cluster, 1, "blixard vm delete web");
 
+        let console = cluster.folder().join("console");
+        qemu.stdout(fs::File::create(&console).unwrap());
         let began = Instant::now();
         let mut process = qemu.spawn().unwrap();
-        let greeted = first_greeting(host(&cluster), began);
+        let greeted = first_greeting(host(&cluster), began, || Some(console.clone()));
         process.kill().unwrap();
         process.wait().unwrap();
-        alone.push(greeted.expect("no greeting"));
+        alone.push(greeted.unwrap());
     }
     let (ours, returned, alone) = (Spread(ours), Spread(returned), Spread(alone));
     let more_ms = 1e3 * (ours.percentile(50).as_secs_f64() - alone.percentile(50).as_secs_f64());
@@ -66,7 +67,7 @@ fn by_hand(cluster: &Cluster) -> Command {
     let words = record["plan"]["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
     let words: Vec<&str> = words.filter(|word| *word != "-S").collect();
     let mut command = Command::new(words[0]);
-    command.current_dir(cluster.folder()).stdin(Stdio::null()).stdout(Stdio::null());
+    command.current_dir(cluster.folder()).stdin(Stdio::null());
     command.args(["-netdev", &format!("user,id=net0,hostfwd=tcp:{}:{PORT}-:22", host(cluster))]);
     // The files and sockets of the VM end with it.
     let own = |part: &str| match part.split_once('=') {
@@ -88,20 +89,18 @@ fn by_hand(cluster: &Cluster) -> Command {
     command
 }
 
-/// Connects again and again, because a forwarder accepts long before the guest does.
-fn first_greeting(host: &str, began: Instant) -> Option<Duration> {
-    let (address, mut waiting) = (format!("{host}:{PORT}").parse().unwrap(), VecDeque::new());
-    while began.elapsed() < 3 * TIMEOUT {
-        if let Ok(stream) = TcpStream::connect_timeout(&address, INTERVAL) {
-            stream.set_nonblocking(true).unwrap();
-            waiting.push_front(stream);
-            waiting.truncate(WAITING_MAX);
+/// Connects as soon as the guest says that its server runs. A forwarder would accept earlier connections,
+/// and pass them on only seconds later.
+fn first_greeting(host: &str, began: Instant, output: impl Fn() -> Option<PathBuf>) -> io::Result<Duration> {
+    let printed = || output().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+    while !printed().contains("SMOKE-READY") {
+        if began.elapsed() > 3 * TIMEOUT {
+            return Err(io::Error::other(format!("the guest is not ready: {}", printed())));
         }
         std::thread::sleep(INTERVAL);
-        let mut greeting = [0; 4];
-        if waiting.iter_mut().any(|stream| stream.read(&mut greeting).is_ok() && greeting == *b"SSH-") {
-            return Some(began.elapsed());
-        }
     }
-    None
+    let (mut stream, mut greeting) = (TcpStream::connect((host, PORT))?, [0; 4]);
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.read_exact(&mut greeting)?;
+    if greeting == *b"SSH-" { Ok(began.elapsed()) } else { Err(io::Error::other("the answer is not SSH")) }
 }

@@ -71,6 +71,14 @@ const WINDOW_LEN: u32 = 64 << 10;
 #[cfg(not(madsim))]
 const COPY_WINDOW_LEN: u32 = 4 << 20;
 
+/// The bytes that a copy reads from its socket at once. Without a buffer, rustls reads 4 KiB.
+#[cfg(not(madsim))]
+const COPY_BUFFER_LEN: usize = 128 << 10;
+
+/// The smallest buffer that tokio accepts. Every read bypasses it.
+#[cfg(not(madsim))]
+const UNBUFFERED: usize = 1;
+
 /// An endpoint for a `host:port` with the timeouts of peers, for any connector.
 pub fn endpoint(address: &str) -> Result<Endpoint, AnyError> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
@@ -88,18 +96,18 @@ pub fn endpoint(address: &str) -> Result<Endpoint, AnyError> {
 #[cfg(not(madsim))]
 #[must_use]
 pub fn connect(tls: Tls) -> Connect {
-    connect_with(tls, WINDOW_LEN)
+    connect_with(tls, WINDOW_LEN, UNBUFFERED)
 }
 
-/// Connects with TLS, to copy volumes.
+/// Connects with TLS, to copy volumes or images.
 #[cfg(not(madsim))]
 #[must_use]
 pub(crate) fn connect_for_copy(tls: Tls) -> Connect {
-    connect_with(tls, COPY_WINDOW_LEN)
+    connect_with(tls, COPY_WINDOW_LEN, COPY_BUFFER_LEN)
 }
 
 #[cfg(not(madsim))]
-fn connect_with(tls: Tls, window: u32) -> Connect {
+fn connect_with(tls: Tls, window: u32, buffer: usize) -> Connect {
     Arc::new(move |address| {
         let tls = tls.clone();
         Box::pin(async move {
@@ -109,7 +117,7 @@ fn connect_with(tls: Tls, window: u32) -> Connect {
                 .max_frame_size(window / 4);
             let dial = move |_| {
                 let (address, tls) = (address.clone(), tls.clone());
-                async move { dial(&address, &tls).await.map(TokioIo::new) }
+                async move { dial_buffered(&address, &tls, buffer).await.map(TokioIo::new) }
             };
             Ok(endpoint.connect_with_connector(tower::service_fn(dial)).await?)
         })
@@ -118,9 +126,14 @@ fn connect_with(tls: Tls, window: u32) -> Connect {
 
 #[cfg(not(madsim))]
 pub(super) async fn dial(address: &Address, tls: &Tls) -> io::Result<AnyStream> {
+    dial_buffered(address, tls, UNBUFFERED).await
+}
+
+#[cfg(not(madsim))]
+async fn dial_buffered(address: &Address, tls: &Tls, buffer: usize) -> io::Result<AnyStream> {
     let connect = async || {
         let stream = tokio::time::timeout(TCP_CONNECT_MAX, TcpStream::connect(&address.at)).await??;
-        stream.set_nodelay(true).map(|()| stream)
+        stream.set_nodelay(true).map(|()| tokio::io::BufReader::with_capacity(buffer, stream))
     };
     let is_expected = |key| address.key.is_none_or(|expected| expected == key);
     match tls.connect(connect().await?, is_expected).await {

@@ -9,6 +9,7 @@ use blixard_node::secrets::Secrets;
 use blixard_node::spec::{
     FailoverPolicy, Isolation, Phase, Resources, RestartPolicy, Scheduling, VmName, VmSpec, Wanted,
 };
+use blixard_node::state::{Rollout, RolloutStep};
 use blixard_node::time::{Duration, WallMs};
 use blixard_proto::convert::{BadMessage, Change};
 use blixard_proto::v1;
@@ -25,6 +26,9 @@ fn spec() -> VmSpec {
         ports: Vec::new(),
         secrets: Secrets::default(),
         on_isolation: Some(Isolation::Run),
+        health: Some(blixard_node::spec::HealthCheck::new("tcp:80")),
+        balloon_mib: Some(64),
+        private_network: true,
         scheduling: Scheduling {
             labels: [("app".to_owned(), "db".to_owned())].into(),
             priority: -7,
@@ -36,6 +40,10 @@ fn spec() -> VmSpec {
 
 fn vm(phase: Phase, wanted: Wanted) -> VmView {
     VmView {
+        health: Some(blixard_node::spec::Health::Unhealthy),
+        address: Some([10, 208, 0, 9].into()),
+        rollout: Some(Rollout { group: "web".into(), step: RolloutStep::Failed, spec: None }),
+        paused: true,
         id: VmId(7),
         name: VmName::new("web").expect("a name"),
         spec: Arc::new(spec()),

@@ -295,7 +295,16 @@ mod tests {
     fn converged(core: &[&Cluster], up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
         let offers = Cluster::new().state.hosts[&NODE].spec.clone();
         let knows = core.iter().flat_map(|node| node.state.hosts.keys().copied()).collect();
-        let host = Up { level: Level::NEWEST, offers, assignments: Revision(u64::MAX), knows };
+        let vms = core.iter().filter_map(|node| node.state()).flat_map(|state| state.vms.values());
+        let guest = |vm: &Vm| Guest {
+            run: Run { vm: vm.id, epoch: vm.epoch },
+            name: vm.name.clone(),
+            spec: vm.spec.clone(),
+            address: None,
+        };
+        let (guests, halted) = (vms.map(|vm| (vm.id, guest(vm).into())).collect(), BTreeSet::new());
+        let host =
+            Up { level: Level::NEWEST, offers, assignments: Revision(u64::MAX), knows, guests, halted };
         let up = up.iter().map(|node| (*node, host.clone())).collect();
         let first = super::missing(core, &up, runs, &Replay::default()).into_iter().next();
         first.map_or(Ok(()), |missing| Err(missing.problem))
@@ -313,7 +322,15 @@ mod tests {
     fn report(cluster: &mut Cluster, phase: Phase) {
         let run = run_of(cluster);
         let generation = cluster.state.vms[&named("a")].generation;
-        let report = VmReport { run, generation, phase, reason: String::new(), restarts: 0, artifact: None };
+        let report = VmReport {
+            run,
+            generation,
+            phase,
+            reason: String::new(),
+            restarts: 0,
+            artifact: None,
+            health: None,
+        };
         cluster.run(Action::Report { node: NODE, reports: vec![report] });
     }
 

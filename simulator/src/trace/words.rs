@@ -75,6 +75,9 @@ pub const DECISIONS: &[&str] = &[
     "record-volumes",
     "choose-volumes",
     "move",
+    "apply",
+    "pause",
+    "resume",
 ];
 
 /// Events that nodes report.

@@ -113,7 +113,15 @@ impl Service {
         let Some((node, epoch)) = vm.assigned else { return };
         let run = Run { vm: vm.id, epoch };
         let (phase, reason) = (Phase::Stopped, String::new());
-        let report = VmReport { run, generation: vm.generation, phase, reason, restarts: 0, artifact: None };
+        let report = VmReport {
+            run,
+            generation: vm.generation,
+            phase,
+            reason,
+            restarts: 0,
+            artifact: None,
+            health: None,
+        };
         self.apply(Action::Report { node, reports: vec![report] });
     }
 }

@@ -1,5 +1,6 @@
 //! Strategies for random values of the node's types.
 
+mod guests;
 mod state;
 
 use std::collections::BTreeMap;
@@ -141,6 +142,9 @@ fn spec() -> impl Strategy<Value = VmSpec> {
         secrets: secrets(),
         on_isolation: option(select(vec![Isolation::Run, Isolation::Freeze, Isolation::Stop])),
         scheduling: scheduling(),
+        health: option(guests::health_check()),
+        balloon_mib: option(any::<u64>()),
+        private_network: any::<bool>(),
     })
 }
 
@@ -149,7 +153,7 @@ fn scheduling() -> impl Strategy<Value = Scheduling> {
 }
 
 fn shared_spec() -> impl Strategy<Value = Arc<VmSpec>> {
-    spec().prop_map(Arc::new)
+    spec().prop_map(Arc::new).boxed()
 }
 
 fn host() -> impl Strategy<Value = HostSpec> {
@@ -162,6 +166,7 @@ fn run() -> impl Strategy<Value = Run> {
 
 fn report() -> impl Strategy<Value = VmReport> {
     fields!(VmReport {
+        health: option(guests::health()),
         run: run(),
         generation: generation(),
         phase: phase(),
@@ -207,6 +212,8 @@ fn write() -> impl Strategy<Value = Write> {
         fields!(Write::MarkHostLost { node: node() }),
         fields!(Write::UpdateVm { name: name(), generation: expected(), spec: shared_spec() }),
         fields!(Write::Grant { name: person_name(), role: user_role(), login: option(key()) }),
+        fields!(Write::ApplyVm { name: name(), generation: expected(), spec: shared_spec() }),
+        fields!(Write::PauseVm { name: name(), generation: expected(), paused: any::<bool>() }),
         fields!(Write::Revoke { name: person_name() }),
         fields!(Write::LogIn { key: key() }),
         fields!(Write::SetRecoveryKey { key: key() }),
@@ -235,6 +242,8 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
         Just(Read::People),
         fields!(Read::Changes { max: any::<u32>() }),
         Just(Read::Caller),
+        guests::destination().prop_map(Read::Route),
+        fields!(Read::ChangedSecrets { name: name(), secrets: secrets() }),
         fields!(Read::Volumes { vm: option(name()) }),
     ];
     let consistency = select(vec![Consistency::Linearizable, Consistency::Stale]);
@@ -302,6 +311,10 @@ fn vm_view() -> impl Strategy<Value = VmView> {
         last_host: option(node()),
         volumes_on: option(node()),
         lacks: rejections(),
+        health: option(guests::health()),
+        address: option(guests::address()),
+        rollout: option(guests::rollout()),
+        paused: any::<bool>(),
     })
 }
 
@@ -377,6 +390,8 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         fields!(Response::Events { revision: revision(), events: vec(transition(), 0..3) }),
         fields!(Response::People { revision: revision(), people: vec(person_view(), 0..3) }),
         fields!(Response::Changes { revision: revision(), changes: vec(state::change(), 0..3) }),
+        fields!(Response::Route { revision: revision(), route: option(guests::route()) }),
+        fields!(Response::ChangedSecrets { revision: revision(), names: vec(text(), 0..3) }),
         fields!(Response::Caller { name: text(), role: user_role() }),
         fields!(Response::Volumes { revision: revision(), volumes: vec(volume_view(), 0..3) }),
     ]
@@ -405,6 +420,7 @@ pub(crate) fn request_error() -> impl Strategy<Value = RequestError> {
         fields!(RequestError::SessionExpired { floor: revision() }),
         fields!(RequestError::IdReused { sequence: any::<u64>() }),
         Just(RequestError::NoLeader),
+        fields!(RequestError::CannotUpdate { name: name(), reason: text() }),
         fields!(RequestError::Unknown { reason: text() }),
         fields!(RequestError::Overloaded { what: text(), max: any::<u64>() }),
         fields!(RequestError::BelowLevel {
@@ -445,6 +461,9 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
         has_volumes: any::<bool>(),
         sends_to: option((node(), epoch())),
         receives: any::<bool>(),
+        paused: any::<bool>(),
+        address: option(guests::address()),
+        continues: option(generation()),
     });
     // Only a stopped VM can be purged, and only a wanted one can have ended.
     assignment.prop_map(|drawn| Assignment {

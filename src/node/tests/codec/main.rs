@@ -150,6 +150,10 @@ fn strategies_draw_all_variants() {
         Request::Read { read: Read::Volumes { .. }, .. },
         Request::TransferLeader { .. },
         Request::Backup { .. },
+        Request::Write { write: Write::ApplyVm { .. }, .. },
+        Request::Write { write: Write::PauseVm { .. }, .. },
+        Request::Read { read: Read::Route(_), .. },
+        Request::Read { read: Read::ChangedSecrets { .. }, .. },
     );
     assert_draws_all!(
         drawn::response(),
@@ -164,6 +168,8 @@ fn strategies_draw_all_variants() {
         Response::Caller { .. },
         Response::Volumes { .. },
         Response::Backup(_),
+        Response::Route { .. },
+        Response::ChangedSecrets { .. },
     );
     assert_draws_all!(
         drawn::request_error(),
@@ -184,6 +190,7 @@ fn strategies_draw_all_variants() {
         RequestError::SessionExpired { .. },
         RequestError::IdReused { .. },
         RequestError::NoLeader,
+        RequestError::CannotUpdate { .. },
         RequestError::Unknown { .. },
         RequestError::Overloaded { .. },
         RequestError::BelowLevel { .. },

@@ -69,6 +69,9 @@ pub(crate) fn to_run(vm: u64, epoch: u64) -> Assignment {
         has_volumes: false,
         sends_to: None,
         receives: false,
+        paused: false,
+        address: None,
+        continues: None,
     }
 }
 

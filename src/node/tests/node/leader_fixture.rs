@@ -178,6 +178,7 @@ pub(crate) fn report(generation: u64, phase: Phase) -> VmReport {
         reason: String::new(),
         restarts: 0,
         artifact: None,
+        health: None,
     }
 }
 

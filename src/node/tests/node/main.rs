@@ -38,6 +38,7 @@ mod reads;
 mod recovery;
 mod replication;
 mod reports;
+mod rollouts;
 mod scheduler;
 mod shutdown;
 mod stale_commands;

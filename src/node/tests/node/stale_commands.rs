@@ -42,7 +42,7 @@ fn report_of_a_host_that_is_marked_lost_before_it_is_applied_is_ignored() {
     assert!(!cluster.state(leader).hosts[&NodeId(host)].lost);
     let generation = cluster.vm("web").unwrap().generation;
     let (phase, reason) = (Phase::Failed, "too late".to_owned());
-    let report = VmReport { run, generation, phase, reason, restarts: 0, artifact: None };
+    let report = VmReport { run, generation, phase, reason, restarts: 0, artifact: None, health: None };
     let heartbeat = Heartbeat { reports: vec![report], ..cluster.heartbeat_of(host) };
     cluster.turn(leader, cluster.message_from(host, Body::Heartbeat(heartbeat)));
     cluster.run(SECOND);

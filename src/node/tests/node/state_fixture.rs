@@ -130,6 +130,7 @@ impl TestState {
             reason: String::new(),
             restarts: 0,
             artifact: None,
+            health: None,
         }
     }
 

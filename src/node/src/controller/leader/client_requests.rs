@@ -101,9 +101,7 @@ impl Leader<'_> {
             let secrets = keyring.seal(name, &spec.secrets, unique)?;
             *spec = spec.with_secrets(|_| Some(secrets));
         }
-        if let Write::ApplyVm { name, spec, .. } = &mut write
-            && !spec.secrets.is_empty()
-        {
+        if let Write::ApplyVm { name, spec, .. } = &mut write {
             let secrets = self.sealed_for_update(name, spec, ctx)?;
             *spec = spec.with_secrets(|_| Some(secrets));
         }
@@ -112,6 +110,9 @@ impl Leader<'_> {
 
     /// Secrets that do not change keep their sealed form, so that the VM needs no restart for them.
     fn sealed_for_update(&self, name: &VmName, new: &VmSpec, ctx: &Context<'_>) -> Option<Secrets> {
+        if new.secrets.is_empty() {
+            return Some(Secrets::default());
+        }
         // A new leader may not have applied the newest secrets yet.
         let keyring =
             self.state.keyring.open(ctx.id(), &ctx.me.config.private_key).filter(|_| self.is_up_to_date())?;

@@ -177,7 +177,15 @@ mod tests {
     fn only_news_is_proposed() {
         let report = |vm, phase| {
             let (run, generation) = (Run { vm, epoch: Epoch(1) }, Generation(1));
-            VmReport { run, generation, phase, reason: String::new(), restarts: 0, artifact: None }
+            VmReport {
+                run,
+                generation,
+                phase,
+                reason: String::new(),
+                restarts: 0,
+                artifact: None,
+                health: None,
+            }
         };
         let state = state();
         let new = |node, reports: &[VmReport]| -> Vec<VmId> {
@@ -201,6 +209,7 @@ mod tests {
             reason: String::new(),
             restarts: 0,
             artifact: None,
+            health: None,
         };
         assert_eq!(new_reports(&state(), HOST, &[late]), []);
     }

@@ -35,6 +35,8 @@ fn state_vm() -> impl Strategy<Value = Vm> {
             (vm.hosts, vm.purging, vm.transitions) = (hosts, purging, transitions.into());
             (vm.volumes_on, vm.moves_to) = (volumes_on, volumes_on);
             vm.receiver = volumes_on.map(|node| (node, epoch));
+            (vm.health, vm.address, vm.rollout) = (view.health, view.address, view.rollout);
+            (vm.paused, vm.adjusted) = (view.paused, ended.zip(Some(view.generation)));
             vm.hosts.extend(vm.last_host);
             vm
         })
@@ -63,6 +65,8 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
         ChangeKind::RecoveryKeySet,
         ChangeKind::VolumesChosen,
         ChangeKind::VmMoved,
+        ChangeKind::VmPaused,
+        ChangeKind::VmResumed,
     ];
     fields!(Change { revision: revision(), at: wall(), by: by, kind: select(kinds.to_vec()), target: text() })
 }

@@ -292,6 +292,7 @@ fn host_gets_only_specs_that_it_lacks() {
         reason: String::new(),
         restarts: 0,
         artifact: None,
+        health: None,
     };
     let sends_spec = |fixture: &mut Fixture, sequence, level, report| {
         let assignments_revision = Revision(0);

@@ -10,7 +10,7 @@ pub(super) fn check(state: &State, old: Option<&Vm>, new: &Vm) -> Result<(), Fin
             "has an address that does not fit its spec"
         }
         (Some(old), Some(new)) if old != new => "got another address",
-        (None, Some(address)) if !([10, 208, 0, 2]..=[10, 223, 255, 254]).contains(&address.octets()) => {
+        (None, Some(address)) if !([10, 208, 0, 3]..=[10, 223, 255, 254]).contains(&address.octets()) => {
             "got an address outside of the network"
         }
         (None, Some(_))

@@ -322,6 +322,8 @@ impl Client {
         let (first_ticket, last_ticket) = self.last_write_tickets;
         if let Some((id, first)) = &self.last_write
             && (first_ticket..=last_ticket).contains(&ticket)
+// As in `finish`. This attempt may have reached a member that is behind.
+&& !matches!(reply, Some(Err(RequestError::BelowLevel { .. })))
             && let Some(second) = reply
             && is_final(&second)
             && second != *first

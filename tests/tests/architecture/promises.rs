@@ -56,6 +56,7 @@ fn assert_listed(items: &[String], at_least: usize) {
 fn each_spec_field_has_a_promise() {
     assert_listed(&members("spec.rs", &["VmSpec", "Resources", "Port"]), 14);
     assert_listed(&members("spec/scheduling.rs", &["Scheduling"]), 4);
+    assert_listed(&members("spec/health.rs", &["HealthCheck"]), 3);
 }
 
 #[test]

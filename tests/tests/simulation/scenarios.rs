@@ -85,6 +85,7 @@ scenarios! {
     slow_hosts = "slow-hosts",
     strangers = "strangers",
     turnover = "turnover",
+    rollouts = "rollouts",
     volume_moves = "volume-moves",
 }
 

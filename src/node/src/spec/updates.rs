@@ -33,6 +33,8 @@ impl VmSpec {
             ("requires", self.requires != new.requires),
             ("local_volume", self.local_volume != new.local_volume),
             ("the hypervisor's table", (&self.hypervisor, &self.payload) != (&new.hypervisor, &new.payload)),
+            // They are a part of its build.
+            ("ports", self.ports != new.ports && self.hypervisor == "microvm-nix"),
             ("secrets", self.secrets != new.secrets),
             ("network", self.private_network != new.private_network),
             ("the balloon device", self.balloon_mib.is_some() != new.balloon_mib.is_some()),

@@ -65,7 +65,8 @@ async fn fail_and_repair(keys: &str) {
     let cluster = Cluster::one().await;
     write_group(&cluster, &["a", "b"], (1, SLEEP), keys);
     cluster.check("apply vms", 0, "");
-    write_group(&cluster, &["a", "b"], (2, "sleep 1; exit 7"), keys);
+    // Without a check, a VM that exits late would count as healthy.
+    write_group(&cluster, &["a", "b"], (2, "sleep 1; exit 7"), &format!("wait = 'tcp:1'\n{keys}"));
     cluster.check("apply vms", 1, "exit status 7. These VMs keep their old specs: b.");
     cluster.check("vm ls", 0, "cancelled");
     cluster.check("why a", 0, "roll-out failed");

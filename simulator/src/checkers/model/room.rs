@@ -17,11 +17,13 @@ pub(in crate::checkers) struct Room<'a> {
     assigned: BTreeMap<NodeId, Vec<&'a Vm>>,
     /// The VMs that move while they run. They take room on two hosts.
     moving: Vec<(NodeId, &'a Vm)>,
+    /// The room of VMs that stop is reserved.
+    pub(super) reserves: bool,
 }
 
 impl<'a> Room<'a> {
     pub(in crate::checkers) fn of(state: &'a State) -> Self {
-        let mut room = Self { state, assigned: BTreeMap::new(), moving: Vec::new() };
+        let mut room = Self { state, assigned: BTreeMap::new(), moving: Vec::new(), reserves: true };
         for vm in state.vms.values() {
             host_of(vm).into_iter().for_each(|node| room.add(vm, node));
             room.moving.extend(vm.receiver.map(|(node, _)| (node, &**vm)));
@@ -88,7 +90,7 @@ impl<'a> Room<'a> {
             && has_label(&format!("hypervisor.{}", spec.hypervisor), "true")
             && spec.requires.iter().all(|(key, value)| has_label(key, value))
             && !spec.ports.iter().any(is_taken)
-            && !self.on(node).iter().any(reserves)
+            && !(self.reserves && self.on(node).iter().any(reserves))
             && (self.state.level < Level::STATE_LIMITS
                 || self.taking(node).map(bytes).sum::<u64>() + bytes(vm)
                     <= self.state.settings.host_bytes_max)

@@ -9,6 +9,7 @@ use blixard_node::request::Write;
 use blixard_node::spec::{Port, VmName, VmSpec, Wanted};
 use blixard_node::state::{State, Vm};
 
+use super::room::Room;
 use super::updates::{needs_restart, next_spec, others_at, step};
 use super::{home, host_of, is_lost, is_pinned, limits, should_run};
 
@@ -159,10 +160,24 @@ fn apply(state: &State, vm: &Vm, spec: &Arc<VmSpec>) -> Result<(), Error> {
         _ if !restarts => {
             host_of(vm).is_some_and(|host| vm.receiver.is_some() || !fits_in_place(state, vm, spec, host))
         }
+        _ if !could_start(state, vm, spec) => true,
         None | Some(Waiting | Cancelled) => others_at(state, vm, group, &[Failed]).next().is_some(),
         Some(_) => false,
     };
     refuse_if(is_blocked, || Error::CannotUpdate { name: vm.name.clone(), reason: String::new() })
+}
+
+/// A VM is not stopped for a spec that no host has room for.
+fn could_start(state: &State, vm: &Vm, spec: &Arc<VmSpec>) -> bool {
+    let Some(host) = host_of(vm).filter(|host| !is_lost(state, *host)) else { return true };
+    let (room, mut next) = (Room::of(state), vm.clone());
+    next.spec = spec.clone();
+    Arc::make_mut(&mut next.spec).scheduling.anti_affinity.clear();
+    let mut after = room.without(host, |other| other.id == vm.id);
+    after.reserves = false;
+    after.fits(&next, host)
+        || room.hosts_for(&next).next().is_some()
+        || state.hosts.values().any(|host| host.awaited)
 }
 
 fn fits_in_place(state: &State, vm: &Vm, spec: &VmSpec, host: NodeId) -> bool {

@@ -69,7 +69,7 @@ impl Rule for Health {
                     self.0.insert(*run, Followed { start: Some(*op), ..Followed::default() });
                 }
                 Order::Stop { run, .. } | Order::Kill { run } | Order::Pause { run } => {
-                    drop(self.0.remove(run))
+                    self.0.remove(run);
                 }
                 _ => {}
             }

@@ -66,7 +66,10 @@ fn candidates(kind: Kind) -> Option<Vec<CompletionCandidate>> {
     let names = runtime.block_on(async { tokio::time::timeout(ANSWER_MAX, names(kind)).await });
     // A name server may still be busy.
     runtime.shutdown_background();
-    Some(names.ok()?.ok()?.into_iter().map(CompletionCandidate::new).collect())
+    // Other people name images, and shells insert a candidate without quotes.
+    let is_plain =
+        |name: &String| name.bytes().all(|c| c.is_ascii_alphanumeric() || b"._-/:@#=+".contains(&c));
+    Some(names.ok()?.ok()?.into_iter().filter(is_plain).map(CompletionCandidate::new).collect())
 }
 
 async fn names(kind: Kind) -> Result<Vec<String>, CliError> {

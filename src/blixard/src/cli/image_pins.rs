@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use blixard_node::level::Level;
 use blixard_node::spec::VmSpec;
 use blixard_proto::v1::{ListImagesRequest, PullImageRequest};
 
@@ -39,26 +40,35 @@ impl Pins {
     ) -> Result<(), CliError> {
         let Some(reference) = Reference::of_vm(spec) else { return Ok(()) };
         let old = current.and_then(Reference::of_vm).filter(|old| old.pin.is_some());
+        let qemu = QemuSpec::parse(&spec.payload).map_err(CliError::Usage)?;
+        let before = current.and_then(|current| QemuSpec::parse(&current.payload).ok());
+        if old.is_some() && before.as_ref().is_some_and(|before| before.ephemeral != qemu.ephemeral) {
+            return Err(ImageError::InUse(
+                "a change of ephemeral would replace the VM's root disk: create another VM".into(),
+            )
+            .into());
+        }
         if let Some(old) = &old
             && (*old == reference || old.to_string().starts_with(&format!("{reference}@sha256:")))
         {
             return set_image(spec, &reference, old.to_string());
         }
         let manifest = self.manifest(client, output, &reference, folder).await?;
-        let qemu = QemuSpec::parse(&spec.payload).map_err(CliError::Usage)?;
-        if let (Some(old), Some(current)) = (old, current) {
-            let had_disk = QemuSpec::parse(&current.payload).is_ok_and(|qemu| !qemu.ephemeral);
-            let is_same = manifest.as_ref().map(Manifest::digest) == old.pin;
-            let is_oci = |image: &Reference| matches!(image.source, Source::Oci(_));
-            let is_separate =
-                (is_oci(&old) && is_oci(&reference)) || kind(&reference, manifest.as_ref()) == Kind::Kernel;
-            if had_disk && !qemu.ephemeral && !is_same && !is_separate {
+        if let Some((old, before)) = old.zip(before)
+            && !qemu.ephemeral
+            && manifest.as_ref().map(Manifest::digest) != old.pin
+        {
+            let new = kind(&reference, manifest.as_ref());
+            let is_separate = match kind(&old, look_up(client, &old).await.ok().flatten().as_ref()) {
+                Kind::Disk => false,
+                Kind::Oci => new == Kind::Oci,
+                Kind::Kernel => new == Kind::Kernel || before.disk.is_none(),
+            };
+            if !is_separate {
                 return Err(ImageError::InUse(format!(
-                    "the VM's root disk was created from {}, and would not change to {}: delete the VM and create it \
-                     again, or set ephemeral = true",
-                    old.name, reference.name
-                ))
-                .into());
+                    "the VM's root disk was created from {}, and would not change to {}: create another VM. To boot \
+                     this disk nevertheless, run \"blixard vm delete --keep-volumes\" and create the VM again.",
+old.name, reference.name)).into());
             }
         }
         let Some(manifest) = manifest else { return Ok(()) };
@@ -95,6 +105,13 @@ impl Pins {
         let key = (reference.to_string(), file);
         if let Some(known) = self.known.get(&key) {
             return Ok(known.clone());
+        }
+        // The cluster does not read payloads, and could give the VM to a host that knows no images.
+        if self.known.is_empty() && client.status(false).await?.level < Level::GUESTS {
+            return Err(CliError::WrongState(format!(
+                "images need feature level {}: upgrade all hosts first",
+                Level::GUESTS
+            )));
         }
         let manifest = match &key.1 {
             Some(path) => Some(self.of_file(client, output, path).await?),

@@ -13,6 +13,7 @@ use super::view;
 use super::vm::{fail, first};
 use super::vm_file::{self, VmFile};
 use super::vm_storage::StorageReader;
+use crate::hypervisor::image_store::{Reference, Source};
 
 pub(super) async fn list(client: &mut Client, output: Output, query: &Query) -> Result<(), CliError> {
     // Tables do not show payloads, which may be most of the data.
@@ -70,6 +71,13 @@ pub(super) async fn detail(client: &mut Client, name: &str, stale: bool) -> Resu
 /// The file for which `apply` would change nothing.
 pub(super) fn file_of(vm: &VmView) -> Result<VmFile, CliError> {
     let spec = visible_spec(vm)?.clone();
+    // This program stores only pinned images. Applying such a file would upload a file that somebody else has chosen.
+    if let Some(image @ Reference { source: Source::File(_), pin: None, .. }) = Reference::of_vm(&spec) {
+        return Err(CliError::WrongState(format!(
+            "VM \"{}\" names the file {image} of this machine as its image: update or delete that VM",
+            vm.name
+        )));
+    }
     Ok(VmFile { name: Some(vm.name.to_string()), spec, start: vm.wanted == Wanted::Running })
 }
 

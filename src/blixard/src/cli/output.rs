@@ -1,6 +1,7 @@
 //! Prints results to standard output, progress and errors to standard error.
 
 mod documents;
+mod escapes;
 mod vms;
 
 use std::io::{self, IsTerminal, Write};
@@ -15,6 +16,7 @@ use similar::{ChangeTag, TextDiff};
 use super::error::{CliError, ErrorView};
 use super::view::{Change, Cluster, Delta, Event, Events, Leaderless, Member, PortList, SavedState, Update};
 use documents::{json, yaml};
+use escapes::harmless;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -101,7 +103,7 @@ impl Output {
         let text = match (self.format, results) {
             (_, []) if !self.lists => return,
             (_, [result]) if !self.lists => self.render(result),
-            (Format::Table | Format::Wide, _) => results.iter().map(|result| result.table(self)).collect(),
+            (Format::Table | Format::Wide, _) => results.iter().map(|result| self.render(result)).collect(),
             (Format::Json, _) => json(&results),
             (Format::Yaml, _) => yaml(&results),
             (Format::Toml, _) => documents::toml(&results),
@@ -127,7 +129,7 @@ impl Output {
 
     fn render(self, result: &impl Show) -> String {
         match self.format {
-            Format::Table | Format::Wide => result.table(self),
+            Format::Table | Format::Wide => harmless(&result.table(self)),
             Format::Toml => documents::toml(result),
             Format::Name => documents::names(result),
             Format::Json => json(result),
@@ -143,7 +145,7 @@ impl Output {
     /// Reports what the command does or waits for.
     pub(super) fn progress(self, text: &str) {
         if !self.is_quiet {
-            let _ = writeln!(io::stderr().lock(), "{text}");
+            let _ = writeln!(io::stderr().lock(), "{}", harmless(text));
         }
     }
 
@@ -155,7 +157,7 @@ impl Output {
     fn render_failure(self, error: &CliError, name: Option<&str>) -> String {
         match self.format {
             Format::Table | Format::Wide | Format::Name | Format::Toml => {
-                format!("error[{}]: {error}\n", error.code())
+                harmless(&format!("error[{}]: {error}\n", error.code()))
             }
             Format::Json => json(&ErrorView::new(error, name)),
             Format::Yaml => yaml(&ErrorView::new(error, name)),

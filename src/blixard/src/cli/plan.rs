@@ -89,6 +89,9 @@ impl Step {
             spec.secrets.names().chain(old.secrets.names()).map(String::from).collect()
         };
         let mut changes = diff::changes(old, &spec, &secrets);
+        for change in changes.iter_mut().filter(|change| change.field.starts_with("qemu.cloud_init.")) {
+            change.field += " (only for a new root disk)";
+        }
         if changes.is_empty() {
             changes.extend(repair(&vm, !secrets.is_empty()));
         }

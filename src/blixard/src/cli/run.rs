@@ -172,6 +172,8 @@ impl RunArgs {
             ("memory", Some(output::memory(self.memory).into())),
             ("ports", list_of(&self.ports)),
             ("wait", wait.map(Value::from)),
+            // The default check is for the boot. Nobody expects that a guest is killed when its sshd stops.
+            ("unhealthy_after", wait.filter(|_| self.wait.is_none()).map(|_| "24h".into())),
             ("restart", self.restart.as_deref().or(is_oci.then_some("on-failure")).map(Value::from)),
             ("labels", table_of(&self.labels)),
             ("qemu", Some(qemu.into())),

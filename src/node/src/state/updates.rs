@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::apply::Apply;
 use super::rollouts::{Rollout, RolloutStep};
+use super::scheduler::Reservations;
 use super::{State, Vm};
 use crate::error::RequestError;
 use crate::ids::Generation;
@@ -81,6 +82,12 @@ impl State {
             return Err(RequestError::VmNotStopped { name: vm.name.clone() });
         }
         self.check_bytes(&vm.name, vm.spec.size() + spec.size())?;
+        if !self.could_start_with(vm, spec) {
+            let reason =
+                "no host could start it with the new spec: make room, uncordon its host, or stop it first"
+                    .into();
+            return Err(RequestError::CannotUpdate { name: vm.name.clone(), reason });
+        }
         let (group, spec) = (spec.group().unwrap_or_default().to_owned(), Some(spec.clone()));
         if let Some(rollout) = vm.rollout.as_ref().filter(|rollout| rollout.step.holds_group()) {
             return Ok(Rollout { group: rollout.group.clone(), step: RolloutStep::Restarting, spec });
@@ -92,6 +99,21 @@ impl State {
             return Err(RequestError::CannotUpdate { name: vm.name.clone(), reason });
         }
         Ok(Rollout { group, step: RolloutStep::Waiting, spec })
+    }
+
+    /// Whether a VM that stops now would find a host with `spec`. Nothing is reserved for it.
+    fn could_start_with(&self, vm: &Vm, spec: &VmSpec) -> bool {
+        let seat = vm.assigned.and_then(|(node, _)| self.hosts.get_key_value(&node));
+        let Some((node, host)) = seat.filter(|(_, host)| !host.lost && !self.awaits_hosts()) else {
+            return true;
+        };
+        let (mut next, mut spec, mut host) = (vm.clone(), spec.clone(), host.clone());
+        // Other VMs of the same update may be about to change their labels, or to restart.
+        spec.scheduling.anti_affinity.clear();
+        host.making_room.clear();
+        host.release(vm);
+        next.spec = spec.into();
+        self.fits_on(&next, *node, &host) || self.place(&next, &Reservations::new()).is_ok()
     }
 
     /// Checks whether the VM's host can run it with `spec`.

@@ -81,3 +81,15 @@ fn vm_becomes_pinned_at_once_but_movable_only_by_a_restart() {
     state.mark_lost(1);
     assert!(!state.has_unplaced(), "it may still run on n1");
 }
+
+#[test]
+fn vm_is_not_stopped_for_a_spec_that_no_host_can_start() {
+    let mut state = three_hosts();
+    state.run("db", with_volume(), 1);
+    let larger = |vcpus| apply("db", VmSpec { local_volume: true, ..sized(vcpus, 512) });
+    assert_eq!(state.write(larger(5)).unwrap_err().code(), "BLX-VM-014");
+    state.write(cordon(1, "")).unwrap();
+    assert_eq!(state.write(larger(4)).unwrap_err().code(), "BLX-VM-014");
+    state.write(uncordon(1)).unwrap();
+    state.write(larger(4)).unwrap();
+}

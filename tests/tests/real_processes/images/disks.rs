@@ -44,6 +44,8 @@ async fn root_disk_keeps_its_data_through_snapshots_moves_and_publishing() {
     boots("db", 3);
     describe(&cluster, "db", "golden", "disk = '64MiB'");
     assert_refused(&cluster, "apply db.toml", "BLX-IMAGE-006");
+    describe(&cluster, "db", "boot.raw", "disk = '64MiB'\nephemeral = true");
+    assert_refused(&cluster, "apply db.toml", "BLX-IMAGE-006");
 
     run(&["cluster cordon 1", "cluster cordon 2"]);
     for (image, count) in [("golden", 2), ("boot", 1)] {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use blixard_node::access::Caller;
 use blixard_proto::v1::{LabelImageRequest, PullImageRequest, PulledImage, StoredImage};
@@ -23,6 +24,10 @@ const COPIES_AT_ONCE: usize = 8;
 
 /// The number of attempts with each member. A second one continues after a broken connection.
 const ATTEMPTS: usize = 3;
+/// The most names in a request.
+const NAMES_MAX: usize = 32;
+/// How long a start may download its image before other VMs get their turn. The next attempt continues.
+const TURN_MAX: Duration = Duration::from_secs(600);
 
 /// The cluster, for the store of this host.
 #[derive(Debug)]
@@ -40,8 +45,14 @@ impl Members {
 
 impl Cluster for Members {
     fn fetch(&self, reference: &Reference) -> Result<()> {
-        let api = &self.api()?;
-        let job = Job { api, store: api.images.store()?, runtime: &self.runtime, watch: &|_, _, _| Ok(()) };
+        let (api, began) = (&self.api()?, Instant::now());
+        let watch = |step: &str, _, _| {
+            if step == "downloading" && began.elapsed() > TURN_MAX {
+                return Err(ImageError::Transfer("the download of the image is not complete yet".into()));
+            }
+            Ok(())
+        };
+        let job = Job { api, store: api.images.store()?, runtime: &self.runtime, watch: &watch };
         job.obtain(reference).map(drop)
     }
 
@@ -109,6 +120,9 @@ impl Job<'_> {
 
     /// Ensures that enough hosts have an image, and that they know its names.
     pub(super) fn pull(&self, reference: &Reference, request: &PullImageRequest) -> Result<PulledImage> {
+        if request.names.len() > NAMES_MAX {
+            return Err(ImageError::Invalid(format!("{} names: at most {NAMES_MAX}", request.names.len())));
+        }
         for name in request.names.iter().filter(|name| !name.starts_with(FILE_PREFIX)) {
             Reference::check_name(name).map_err(ImageError::Invalid)?;
         }

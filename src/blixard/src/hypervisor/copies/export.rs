@@ -11,6 +11,7 @@ use super::archive::Form;
 use super::source::Source;
 use super::{CONVERT_MAX, Copies, CopyError, Watch, archive, failed};
 use crate::hypervisor::images::Image;
+use crate::hypervisor::tool;
 use crate::hypervisor::volumes::qemu_img;
 
 impl Copies {
@@ -54,14 +55,26 @@ impl Copies {
 
     /// Merges a disk with its base image, if it has one. Another host may not have the image.
     fn merge(&self, disk: &Path, to: &Path) -> Result<PathBuf, CopyError> {
-        let Some(base) = base_of(disk).map_err(CopyError::at(disk))? else { return Ok(disk.into()) };
-        let len = |path: &Path| path.metadata().map(|file| file.len()).map_err(CopyError::at(path));
-        self.check_space(len(disk)? + len(&base)?)?;
+        if base_of(disk).map_err(CopyError::at(disk))?.is_none() {
+            return Ok(disk.into());
+        }
+        self.check_space(
+            converted_len("qcow2", disk).map_err(|reason| failed("cannot measure a disk", reason))?,
+        )?;
         let (disk, to_text) = (disk.display().to_string(), to.display().to_string());
         let args = ["convert", "-q", "-f", "qcow2", "-O", "qcow2", &disk, &to_text];
         qemu_img(&args, CONVERT_MAX).map_err(|reason| failed("cannot merge a disk with its base", reason))?;
         Ok(to.into())
     }
+}
+
+/// The size of a disk after its conversion to qcow2. A small file can map terabytes to one of its clusters.
+pub(super) fn converted_len(format: &str, disk: &Path) -> Result<u64, String> {
+    let program = tool::find("qemu-img").ok_or("qemu-img is not installed")?;
+    let args = ["measure", "--output=json", "-f", format, "-O", "qcow2", &disk.display().to_string()];
+    let outcome = tool::run(&program, &args, CONVERT_MAX).map_err(|error| error.to_string())?;
+    let sizes: serde_json::Value = serde_json::from_str(&outcome.out).unwrap_or_default();
+    sizes["required"].as_u64().ok_or_else(|| outcome.complaint())
 }
 
 /// The base image of a qcow2 disk. Its header has the place of the path in bytes 8 to 15, and the length in

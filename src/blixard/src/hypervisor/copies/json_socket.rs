@@ -14,6 +14,8 @@ use crate::supervise::unix_socket;
 
 /// The longest line, in bytes. A guest can send anything in the name of its agent.
 const LINE_LEN_MAX: usize = 1 << 20;
+/// The most values in a line. Each takes a hundred times its text in memory.
+const VALUES_MAX: usize = 8_192;
 
 #[derive(Debug)]
 pub(in crate::hypervisor) struct JsonSocket(BufReader<UnixStream>);
@@ -61,7 +63,11 @@ impl JsonSocket {
     /// The next answer. Skips events.
     pub(in crate::hypervisor) fn answer(&mut self, until: Instant) -> io::Result<Value> {
         loop {
-            let mut line: Value = serde_json::from_slice(&self.read_to(b'\n', until)?)?;
+            let line = self.read_to(b'\n', until)?;
+            if line.iter().filter(|byte| b"{[,".contains(byte)).count() > VALUES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            let mut line: Value = serde_json::from_slice(&line)?;
             if let Some(value) = line.get_mut("return") {
                 return Ok(value.take());
             }

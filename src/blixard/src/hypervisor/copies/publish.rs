@@ -1,12 +1,12 @@
 //! Turns the disk of a stopped VM into an image.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use blixard_node::spec::VmName;
 
+use super::export::converted_len;
 use super::source::Source;
-use super::{CONVERT_MAX, Copies, CopyError, base_of};
+use super::{CONVERT_MAX, Copies, CopyError};
 use crate::hypervisor::image_store::{Digest, ImageError, Kind, Part, Store, Stored, Watch};
 use crate::hypervisor::volume_lock::VolumeLock;
 use crate::hypervisor::volumes::{is_qcow2, qemu_img};
@@ -40,16 +40,13 @@ impl StoppedDisk {
         let from = self.path.display().to_string();
         store.with_draft(&Digest::of(&from), watch, |draft| {
             let mut manifest = origin.map(|image| draft.copy_kernel(image)).transpose()?.unwrap_or_default();
-            let occupied = |path: &PathBuf| path.metadata().map_or(0, |file| file.blocks() * 512);
             draft.create(Part::Disk.as_str())?;
-            draft.reserve(base_of(&self.path)?.iter().chain([&self.path]).map(occupied).sum())?;
             // Always qcow2, because a guest can make its raw disk look like any format.
             let (format, to) =
                 (if is_qcow2(&self.path) { "qcow2" } else { "raw" }, draft.path(Part::Disk.as_str()));
+            draft.reserve(converted_len(format, &self.path).map_err(ImageError::Failed)?)?;
             let args = ["convert", "-q", "-f", format, "-O", "qcow2", &from, &to.display().to_string()];
             qemu_img(&args, CONVERT_MAX).map_err(ImageError::Failed)?;
-            // A compressed base grows.
-            draft.reserve(occupied(&to))?;
             manifest.parts.insert(Part::Disk, draft.content(Part::Disk)?);
             draft.finish(&manifest)
         })

@@ -42,6 +42,12 @@ impl Access {
         self.ask_gateway(&Request::Connect(port), time).await
     }
 
+    /// False for a VM that an older version has started.
+    #[must_use]
+    pub fn has_gateway(&self) -> bool {
+        self.0.join(GATEWAY_SOCKET).exists()
+    }
+
     /// Replaces the forwarded ports.
     pub async fn forward(&self, ports: &[Port]) -> io::Result<()> {
         self.ask_gateway(&Request::Forward(ports.iter().map(Into::into).collect()), FORWARD_MAX)

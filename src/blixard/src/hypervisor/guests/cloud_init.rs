@@ -89,8 +89,9 @@ pub fn volume(name: &VmName, spec: &QemuSpec, secrets: &Secrets) -> Result<Optio
         None => init.user_data.as_deref().unwrap_or("#cloud-config\n{}\n").as_bytes(),
     };
     let keys: Vec<&str> = init.ssh_keys.iter().map(|key| key.trim()).collect();
-    // JSON is also YAML.
-    let meta_data = json!({ "instance-id": identity.instance_id(), "local-hostname": name.as_str(), "public-keys": keys });
+    // JSON is also YAML. The ID depends on the name alone, so user data does not run again on kept volumes.
+    let id = format!("blixard-{name}");
+    let meta_data = json!({ "instance-id": id, "local-hostname": name.as_str(), "public-keys": keys });
     let vendor_data = vendor_data(&identity, &spec.env).map_err(|error| format!("its SSH keys: {error}"))?;
     let volume = file_system(&[
         ("meta-data", meta_data.to_string().as_bytes()),

@@ -36,12 +36,6 @@ impl Identity {
         std::array::from_fn(|at| tag.as_ref()[at])
     }
 
-    /// The name by which cloud-init knows that it has set up this VM before.
-    #[must_use]
-    pub fn instance_id(&self) -> String {
-        self.derive("instance ID")[..8].iter().fold("blixard-".into(), |id, byte| format!("{id}{byte:02x}"))
-    }
-
     #[must_use]
     pub fn host_key(&self) -> PrivateKey {
         Ed25519Keypair::from_seed(&self.derive("SSH host key")).into()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_node::hypervisor::{Guest, Run};
 use blixard_node::input::Input;
-use blixard_node::spec::HealthCheck;
+use blixard_node::spec::{Check, HealthCheck};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -101,6 +101,10 @@ async fn insist<F: Future<Output = io::Result<()>>>(guest: &Guest, part: &str, c
 async fn check_health(guest: &Guest, access: Option<&Access>, sink: &Sink) {
     let Some(check) = guest.spec.health.as_ref().and_then(HealthCheck::parse) else { return };
     let (began, mut has_passed) = (Instant::now(), false);
+    // Without a gateway, a failed check would say nothing about the guest.
+    while check != Check::Agent && access.is_some_and(|access| !access.has_gateway()) {
+        sleep(interval_since(began)).await;
+    }
     let mut next_report = began;
     loop {
         let at = Instant::now();

@@ -92,6 +92,11 @@ impl<'a> Https<'a> {
         answer
     }
 
+    /// Whether requests for the URL go to its own server alone.
+    pub(super) fn is_direct(&self, url: &str) -> bool {
+        self.catalogue.mirrored(url).into_iter().eq([url])
+    }
+
     pub(super) fn read(&self, url: &str) -> Result<Vec<u8>> {
         body(url, self.get(url, &[])?)
     }

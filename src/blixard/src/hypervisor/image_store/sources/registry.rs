@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use ureq::ResponseExt as _;
 
 use super::catalogue::{Login, read_text};
 use super::https::{self, Https, Response};
@@ -158,7 +159,10 @@ impl<'a> Registry<'a> {
         if response.status() != 401 {
             return Ok(response);
         }
-        self.authorization.replace(self.log_in(https::header(&response, "www-authenticate"))?);
+        // A mirror, or the target of a redirect, must not get the password or say where it goes.
+        let is_own = response.get_uri().authority().map(|server| server.as_str()) == url.split('/').nth(2);
+        let login = self.login.filter(|_| is_own && self.https.is_direct(url));
+        self.authorization.replace(self.log_in(https::header(&response, "www-authenticate"), login)?);
         send()
     }
 
@@ -168,8 +172,8 @@ impl<'a> Registry<'a> {
         self.https.get(url, &headers)
     }
 
-    fn log_in(&self, challenge: &str) -> Result<Option<String>> {
-        let basic = self.login.map(basic).transpose()?;
+    fn log_in(&self, challenge: &str, login: Option<&Login>) -> Result<Option<String>> {
+        let basic = login.map(basic).transpose()?;
         let field = |name: &str| challenge.split_once(&format!("{name}=\""))?.1.split('"').next();
         let is_bearer = challenge.to_ascii_lowercase().starts_with("bearer ");
         let Some(realm) = field("realm").filter(|_| is_bearer) else { return Ok(basic) };

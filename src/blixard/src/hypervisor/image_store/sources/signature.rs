@@ -13,6 +13,8 @@ use crate::hypervisor::image_store::{Digest, Draft, ImageError, Result};
 use crate::hypervisor::tool;
 
 const GPGV_MAX: Duration = Duration::from_secs(300);
+/// Runs a program with limited memory and files. `gpgv` unpacks compressed packets before it verifies anything.
+const LIMITED: &str = "ulimit -v 262144 && ulimit -f 2048 && exec \"$0\" \"$@\"";
 
 /// The evidence that a download must match.
 pub(super) struct Proof {
@@ -78,20 +80,20 @@ impl Signature {
     fn check(&self, draft: &Draft<'_>, url: &str, file: Option<&Path>) -> Result<String> {
         let missing =
             || ImageError::Failed(format!("gpgv is needed to verify {url}: install it on the hosts"));
-        let gpgv = tool::find("gpgv").ok_or_else(missing)?;
+        let gpgv = tool::find("gpgv").ok_or_else(missing)?.display().to_string();
         let [home, keyring, signature, log] =
             ["", "keyring.gpg", "signature", "log"].map(|name| draft.path(name).display().to_string());
         fs::write(&keyring, &self.keyring)?;
         fs::write(&signature, &self.bytes)?;
         let file = file.map(|file| file.display().to_string());
         // Text of the signer must not pass for status lines. So the three outputs are separate.
-        let mut args =
-            vec!["--homedir", &home, "--keyring", &keyring, "--status-fd", "2", "--log-file", &log];
+        let mut args = vec!["-c", LIMITED, &gpgv];
+        args.extend(["--homedir", &home, "--keyring", &keyring, "--status-fd", "2", "--log-file", &log]);
         match &file {
             Some(file) => args.extend([&*signature, file]),
             None => args.extend(["--output", "-", &signature]),
         }
-        let outcome = tool::run(&gpgv, &args, GPGV_MAX)?;
+        let outcome = tool::run(Path::new("/bin/sh"), &args, GPGV_MAX)?;
         let lines = || outcome.err.lines().filter_map(|line| line.strip_prefix("[GNUPG:] "));
         // The last field is the primary key (GnuPG, `doc/DETAILS`).
         let is_by_key = lines()

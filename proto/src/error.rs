@@ -245,7 +245,7 @@ fn detail(error: &RequestError) -> ErrorDetail {
         | RequestError::VmDeleting { name }
         | RequestError::VmNotStopped { name } => detail.vm = name.to_string(),
         RequestError::CannotUpdate { name, reason } => {
-            (detail.vm, detail.reason) = (name.to_string(), reason.clone())
+            (detail.vm, detail.reason) = (name.to_string(), reason.clone());
         }
         RequestError::GenerationConflict { name, expected, actual } => {
             detail.vm = name.to_string();

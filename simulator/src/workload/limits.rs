@@ -30,7 +30,7 @@ pub(crate) fn stretch(spec: &mut VmSpec, rng: &mut Rng) {
                 1 - beyond as u64
             } else {
                 spec.resources.memory_mib.saturating_add(beyond as u64)
-            })
+            });
         }
         13 => spec.health = Some(health(beyond, rng)),
         // No host has this hypervisor. The simulated one accepts only the usual secrets.

@@ -42,7 +42,7 @@ impl Rule for Health {
                 self.0.retain(|run, followed| {
                     followed.start.is_none()
                         && views.contains(&RunView { run: *run, state: RunState::Running })
-                })
+                });
             }
             Input::HypervisorDone { op, result } => {
                 self.0.retain(|_, followed| {

@@ -207,7 +207,7 @@ async fn delete(client: &mut Client, output: Output, images: &[String]) -> Exit 
             output.progress(&format!("warning: node {host} does not answer, and may still have {image}"));
         }
         let result = answer.map(|answer| {
-            deleted.push(Deleted { name: image.clone(), digest: answer.digest, kept: answer.kept })
+            deleted.push(Deleted { name: image.clone(), digest: answer.digest, kept: answer.kept });
         });
         worst = worst.max(exit(output, result));
     }

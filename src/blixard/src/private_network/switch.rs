@@ -98,7 +98,7 @@ impl Switch {
     pub fn handle_frame(&mut self, guest: Run, frame: &[u8], now: Time) {
         match self.ports.get(&guest).and_then(|port| frames::read(frame, port.address)) {
             Some(Frame::Answered(frame)) => {
-                self.effects.push(Effect::Deliver { from: guest, to: guest, frame })
+                self.effects.push(Effect::Deliver { from: guest, to: guest, frame });
             }
             Some(Frame::Query(query)) => self.process(guest, Work::Query(query), now),
             Some(Frame::Packet(bytes)) => self.process(guest, Work::Outgoing(bytes.to_vec()), now),
@@ -143,7 +143,7 @@ impl Switch {
             Ok(effect) => self.effects.push(effect),
             Err(Held::Until(vm)) if port.waiting.len() < WAITING_MAX => port.waiting.push((vm, work)),
             Err(Held::Until(vm)) => {
-                tracing::trace!(?guest, ?vm, "dropped a packet: too many wait for routes")
+                tracing::trace!(?guest, ?vm, "dropped a packet: too many wait for routes");
             }
             Err(Held::Dropped(reason)) => tracing::trace!(?guest, reason, "dropped a packet"),
         }

@@ -60,7 +60,7 @@ impl MessageFields for Write {
             }),
             Self::Grant { name, role, login } => variant!(write out 9 { 1 name, 2 role, 3 login }),
             Self::ApplyVm { name, generation, spec } => {
-                variant!(write out 16 { 1 name, 2 generation, 3 spec })
+                variant!(write out 16 { 1 name, 2 generation, 3 spec });
             }
             Self::PauseVm { name, generation, paused } => {
                 variant!(write out 17 { 1 name, 2 generation, 3 paused });

@@ -120,7 +120,7 @@ impl Sender<'_> {
             let name = vm.name.clone();
             match result {
                 Ok(written) => {
-                    self.watches.push(Watch::new(name, Until::Deleted, written.generation, Some(vm)))
+                    self.watches.push(Watch::new(name, Until::Deleted, written.generation, Some(vm)));
                 }
                 Err(error) => self.failures.push((name, error)),
             }

@@ -52,7 +52,7 @@ impl Link {
             self.mac = mac;
             match (packet.next_header(), UdpPacket::new_checked(packet.payload())) {
                 (IpProtocol::Tcp, _) if tcp.owns(flow) => {
-                    self.packets.push_back(packet.into_inner().to_vec())
+                    self.packets.push_back(packet.into_inner().to_vec());
                 }
                 (IpProtocol::Udp, Ok(datagram)) if udp.answer(flow, datagram.payload()) => {}
                 _ => pass_on(frame),

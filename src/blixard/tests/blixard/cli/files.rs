@@ -157,6 +157,6 @@ fn edit_updates_the_vm_and_keeps_only_a_refused_draft() {
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), drafts, "{editor}");
     }
     cli.state(|state| {
-        assert_eq!(state.vms["web"].spec.as_ref().unwrap().resources.unwrap().memory_mib, 1_024)
+        assert_eq!(state.vms["web"].spec.as_ref().unwrap().resources.unwrap().memory_mib, 1_024);
     });
 }

@@ -164,7 +164,7 @@ async fn move_and_fail_over(network: Network, debian: &Path) {
     check_ports_of_members(&cluster, &web);
     check_ports_of_members(&cluster, &db);
 
-    // One TCP connection lasts through the restarts and the move.
+    // A single TCP connection lasts through the restarts and the move.
     db.run("(nc -l -p 9 -e /bin/busybox cat &); until netstat -ltn | grep ':9 '; do sleep 0.1; done");
     web.run("echo first >/in; (tail -f /in | nc db 9 >/out &); until grep first /out; do sleep 0.1; done");
     web.run("(ping -i 0.05 -s 8000 db >/pings &)");

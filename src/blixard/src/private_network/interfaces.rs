@@ -51,7 +51,7 @@ impl Interface {
     }
 
     pub(super) async fn receive(&self, handle: impl Fn(&[u8])) {
-        // One more byte, so that a truncated frame is too long.
+        // An extra byte, so that a truncated frame is too long.
         let mut frame = vec![0; FRAME_LEN_MAX + 1];
         loop {
             match self.socket.recv(&mut frame).await {

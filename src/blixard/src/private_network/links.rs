@@ -72,7 +72,7 @@ pub(super) async fn receive(
     loop {
         let packet = timeout(2 * IDLE_MAX, decode(&mut stream)).await??;
         handle(member.check(peers)?, packet);
-        // One read may contain thousands of packets. Their receivers and the heartbeats need this thread too.
+        // A single read may contain thousands of packets. Their receivers and the heartbeats need this thread too.
         tokio::task::consume_budget().await;
     }
 }

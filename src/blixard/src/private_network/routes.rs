@@ -54,7 +54,7 @@ enum Need {
     Unknown = 128,
 }
 
-/// One guest's share of the lookups. No guest can use up the share of another one.
+/// A guest's share of the lookups. No guest can use up the share of another one.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     spent_until: Time,

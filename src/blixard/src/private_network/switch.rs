@@ -66,7 +66,7 @@ struct Port {
     waiting: Vec<(Destination, Work)>,
 }
 
-/// One host's part of the private network.
+/// A host's part of the private network.
 #[derive(Debug)]
 pub struct Switch {
     me: NodeId,

@@ -214,7 +214,7 @@ fn only_the_newest_epochs_have_traffic_and_keep_it_without_a_leader() {
     }
 }
 
-/// One host with the VMs 0 and 1. The name of VM 1 is "web".
+/// A host with the VMs 0 and 1. The name of VM 1 is "web".
 struct Host {
     switch: Switch,
     ms: u64,

@@ -1,4 +1,4 @@
-//! The page in Chromium. One browser goes through all steps, because its start takes most of the time.
+//! The page in Chromium. A single browser goes through all steps, because its start takes most of the time.
 
 use serde_json::json;
 

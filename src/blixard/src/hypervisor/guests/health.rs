@@ -1,4 +1,4 @@
-//! One health check of a guest. No text of the guest becomes part of the result.
+//! A single health check of a guest. No text of the guest becomes part of the result.
 
 use std::io;
 use std::net::Ipv4Addr;

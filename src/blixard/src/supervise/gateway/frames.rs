@@ -52,7 +52,7 @@ impl Frames {
         (self.as_fd(), flags)
     }
 
-    /// Reads once, and hands over each complete frame. A frame that does not fit ends the input.
+    /// Reads once, and passes on each complete frame. A frame that does not fit ends the input.
     pub(super) fn receive(&mut self, mut handle: impl FnMut(&[u8])) {
         match recv(&self.socket, spare_capacity(&mut self.input), RecvFlags::DONTWAIT) {
             Ok((1.., _)) | Err(Errno::AGAIN | Errno::INTR) => {}

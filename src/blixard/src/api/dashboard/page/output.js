@@ -64,7 +64,7 @@ class ConsoleView extends Terminal {
     super.draw(...this.box.children);
   }
 
-  // One call at a time keeps the keys in order.
+  // A single call at a time keeps the keys in order.
   async type(text) {
     for (const letter of text) this.unsent.push(letter === "\n" && !this.isProcess ? "\r" : letter);
     this.box.scrollTop = this.box.scrollHeight;

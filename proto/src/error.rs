@@ -412,7 +412,7 @@ mod tests {
             assert_eq!((detail.transient, detail.no_effect), (error.is_transient(), error.had_no_effect()));
             assert!(codes.insert(error.code()), "{} is used twice", error.code());
         }
-        assert_eq!(codes.len(), 26, "an error is missing");
+        assert_eq!(codes.len(), 27, "an error is missing");
     }
 
     #[test]

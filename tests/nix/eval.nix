@@ -43,7 +43,7 @@ let
     nixosSystem = { system, modules }: { config = evaluate modules; };
   };
 
-  pkgs = lib.genAttrs [ "qemu_kvm" "passt" "git" "openssh" "cloud-hypervisor" "nix" ] named // {
+  pkgs = lib.genAttrs [ "qemu_kvm" "passt" "gnupg" "git" "openssh" "cloud-hypervisor" "nix" ] named // {
     stdenv.hostPlatform.system = "x86_64-linux";
   };
   named = name: { outPath = "/pkgs/${name}"; };

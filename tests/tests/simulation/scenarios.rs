@@ -82,10 +82,10 @@ scenarios! {
     new_cluster = "new-cluster",
     partition = "partition",
     people = "people",
+    rollouts = "rollouts",
     slow_hosts = "slow-hosts",
     strangers = "strangers",
     turnover = "turnover",
-    rollouts = "rollouts",
     volume_moves = "volume-moves",
 }
 

@@ -38,8 +38,10 @@ fn user_data_changes_neither_size_nor_instance_nor_keys() {
     assert!(file(&large, "user-data") == text);
     for name in ["meta-data", "vendor-data"] {
         assert_eq!(file(&plain, name), file(&large, name));
-        assert_ne!(file(&plain, name), file(&volume("", 2), name));
     }
+    let created_again = volume("", 2);
+    assert_ne!(file(&plain, "vendor-data"), file(&created_again, "vendor-data"));
+    assert_eq!(file(&plain, "meta-data"), file(&created_again, "meta-data"), "kept volumes are set up once");
     assert_eq!(file(&volume("user_data_secret = 'setup'", 1), "user-data"), "#!/bin/secret");
     assert_eq!(file(&plain, "network-config").matches("dhcp4").count(), 2);
 }

@@ -181,8 +181,9 @@ fn vms_run_under_all_restrictions_and_survive_a_restart_of_the_service() {
     assert_eq!(before.len(), 2);
     service.systemd.call(&["RestartUnit", "ss", "blixard-test.service", "replace"]);
     eventually("the new daemon has adopted the VMs", || {
-        let list = service.ask(&["vm", "list"]);
-        String::from_utf8_lossy(&list.stdout).matches("running  running").count() == 2
+        let list = service.ask(&["vm", "list", "-o", "wide"]);
+        String::from_utf8_lossy(&list.stdout).lines().filter(|vm| vm.matches("running").count() == 2).count()
+            == 2
     });
     assert_eq!(vms(), before);
 }

@@ -151,8 +151,8 @@ mod tests {
     #[test]
     fn record_of_a_newer_version_is_refused() {
         let refused =
-            open::<HardState>("hard state", &seal(7, "hard state", &HardState::default())).unwrap_err();
-        assert_eq!(refused.to_string(), "hard state: its version is 7, versions up to 6 are known here");
+            open::<HardState>("hard state", &seal(8, "hard state", &HardState::default())).unwrap_err();
+        assert_eq!(refused.to_string(), "hard state: its version is 8, versions up to 7 are known here");
     }
 
     #[test]

@@ -33,8 +33,16 @@ impl Simulation<'_, Cluster> {
     /// The process was below the cluster's feature level. The checkers verify that. The operator
     /// installs a newer version, unless the host got one while the process still ran.
     pub(super) fn replace_old_version(&mut self, number: usize, own: Level, cluster: Level) {
-        let (now, host) = (self.true_time(), &mut self.hosts[number]);
-        self.system.checkers.on_stopped_as_too_old(now, host.node, own, cluster);
+        // The cluster that was left behind may have a higher level than the restored one.
+        if !self.is_left_behind(number) {
+            self.system.checkers.on_stopped_as_too_old(
+                self.true_time(),
+                self.hosts[number].node,
+                own,
+                cluster,
+            );
+        }
+        let host = &mut self.hosts[number];
         host.own.level = cluster.max(host.own.level);
         let after = self.scenario.process.restart.draw(&mut self.hosts[number].process_rng);
         self.start_after(number, after);

@@ -43,7 +43,7 @@ fn user_data_changes_neither_size_nor_instance_nor_keys() {
     assert_ne!(file(&plain, "vendor-data"), file(&created_again, "vendor-data"));
     assert_eq!(file(&plain, "meta-data"), file(&created_again, "meta-data"), "kept volumes are set up once");
     assert_eq!(file(&volume("user_data_secret = 'setup'", 1), "user-data"), "#!/bin/secret");
-    assert_eq!(file(&plain, "network-config").matches("dhcp4").count(), 2);
+    assert_eq!(file(&plain, "network-config").matches(r#""dhcp4":true"#).count(), 2);
 }
 
 #[test]

@@ -146,6 +146,14 @@ jobs:
       - name: All orders of seven steps on three nodes
         run: cargo sim exhaust --depth 7
 
+  benchmarks:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update && cargo xtask bench-etcd && cargo xtask bench-hosts
+
   dashboard:
     runs-on: ubuntu-latest
     timeout-minutes: 30

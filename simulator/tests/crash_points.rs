@@ -6,14 +6,19 @@
 
 use std::task::Poll;
 
+use blixard_node::command::HostSpec;
+use blixard_node::config::{NodeConfig, Settings};
+use blixard_node::ids::{ClusterId, NodeId};
+use blixard_node::level::Level;
 use blixard_node::rng::Rng;
-use blixard_node::stored::{Stored, WriteBatch};
+use blixard_node::spec::Resources;
+use blixard_node::stored::{EntryKind, HardState, LogEntry, Snapshot, Stored, WriteBatch};
 use blixard_runtime::conformance::RandomBatches;
 use blixard_runtime::{Disk, DiskError};
 use blixard_sim::backends::disk::{Engine, Fault, FaultKind, Loss, SimDisk};
 
 /// The number of batches in a workload.
-const BATCHES: usize = 8;
+const BATCHES: usize = 16;
 
 fn seeds(default: u64) -> u64 {
     std::env::var("BLIXARD_CRASH_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(default)
@@ -78,7 +83,7 @@ fn fresh() -> SimDisk {
 
 #[test]
 fn crash_at_any_operation_loses_no_acknowledged_data() {
-    let seeds = seeds(32);
+    let seeds = seeds(100);
     let mut points = 0;
     let mut completed = 0;
     for seed in 0..seeds {
@@ -103,7 +108,7 @@ fn crash_at_any_operation_loses_no_acknowledged_data() {
         }
     }
     println!("{points} crash points; {completed} times the batch under way had made it");
-    assert!(points >= seeds * 64, "{points} crash points only");
+    assert!(points >= seeds * 100, "{points} crash points only");
     assert!(completed > 0, "no crash came late enough to keep the batch under way");
 }
 
@@ -252,8 +257,7 @@ fn same_seed_gives_the_same_disk() {
 
 #[test]
 fn store_whose_creator_failed_survives_a_power_loss() {
-    use blixard_sim::backends::disk::{Fault, FaultKind};
-    let hard_state = blixard_node::stored::HardState { term: 7, vote: 1, commit: 0 };
+    let hard_state = HardState { term: 7, vote: 1, commit: 0 };
     for (after_ops, seed) in (0..60).flat_map(|ops| (0..48).map(move |seed| (ops, seed))) {
         let (mut disk, mut rng) = (SimDisk::new(Engine::Redb, "store"), Rng::new(seed, 0));
         disk.arm(Fault { kind: FaultKind::Io, after_ops });
@@ -268,4 +272,88 @@ fn store_whose_creator_failed_survives_a_power_loss() {
         assert_eq!(disk.load().unwrap().hard_state, hard_state, "after {after_ops} operations, seed {seed}");
     }
     panic!("the creation has more operations than this test tries");
+}
+
+/// A store without a journal, of a cluster at `level`. The next process has the newest version.
+#[cfg(test)]
+fn store_of_an_older_version(level: Level) -> (SimDisk, Stored) {
+    let host = HostSpec {
+        address: "a:1".into(),
+        capacity: Resources { vcpus: 1, memory_mib: 1 },
+        ..HostSpec::default()
+    };
+    let config = NodeConfig { feature_level: level, ..NodeConfig::new(NodeId(1), host, Vec::new()) };
+    let mut stored = blixard_node::bootstrap(&config, &Settings::default(), ClusterId(1), 1).unwrap();
+    let entry = |index| LogEntry { index, term: 1, kind: EntryKind::Command, data: vec![7; 900].into() };
+    stored.entries = (2..20).map(entry).collect();
+    let mut disk = fresh();
+    disk.set_level(Level::FIRST);
+    disk.load().unwrap();
+    disk.begin(stored.clone().into());
+    disk.complete();
+    disk.close();
+    disk.set_level(Level::NEWEST);
+    (disk, stored)
+}
+
+/// Whether a batch takes one write, one sync and a mark.
+fn has_journal(disk: &mut SimDisk, stored: &mut Stored) -> bool {
+    stored.hard_state.term += 1;
+    disk.begin(WriteBatch { hard_state: Some(stored.hard_state), ..WriteBatch::default() });
+    let cost = disk.cost();
+    disk.complete();
+    assert_eq!(disk.poll(), Poll::Ready(Ok(())));
+    (cost.writes, cost.syncs) == (2, 1)
+}
+
+#[test]
+fn crash_during_conversion_loses_nothing() {
+    let (old, stored) = store_of_an_older_version(Level::JOURNAL);
+    let (seeds, mut points) = (seeds(16), 0);
+    for seed in 0..seeds {
+        for operation in 0.. {
+            let (mut disk, mut stored, mut rng) =
+                (old.copy(), stored.clone(), Rng::new(seed, u64::from(operation)));
+            disk.die_after(operation);
+            if disk.load().is_ok() && !disk.is_dead() {
+                break;
+            }
+            points += 1;
+            for loss in [if seed % 2 == 0 { Loss::Power } else { Loss::Process }, Loss::Power] {
+                disk.crash(loss, &mut rng);
+                assert_eq!(disk.load().as_ref(), Ok(&stored), "seed {seed}, operation {operation}");
+                assert!(has_journal(&mut disk, &mut stored));
+            }
+        }
+    }
+    println!("{points} crash points");
+    assert!(points >= seeds * 30, "{points} crash points only");
+}
+
+#[test]
+fn store_is_not_converted_on_a_full_disk_or_while_an_older_version_may_return() {
+    for (level, is_full) in [(Level::JOURNAL, true), (Level(Level::JOURNAL.0 - 1), false)] {
+        let (mut disk, mut stored) = store_of_an_older_version(level);
+        disk.set_full(is_full);
+        assert_eq!(disk.load().as_ref(), Ok(&stored));
+        assert!(!has_journal(&mut disk, &mut stored), "level {level}");
+    }
+}
+
+#[test]
+fn replaced_entries_do_not_return_after_a_snapshot() {
+    let (mut disk, mut stored) = store_of_an_older_version(Level::JOURNAL);
+    disk.load().unwrap();
+    // The long log is in redb, and the entry that replaces it is only in the journal.
+    let append = vec![LogEntry { term: 2, ..stored.entries[0].clone() }];
+    let snapshot = stored.snapshot.clone().map(|snapshot| Snapshot { index: 2, term: 2, ..snapshot });
+    for batch in
+        [WriteBatch { append, ..WriteBatch::default() }, WriteBatch { snapshot, ..WriteBatch::default() }]
+    {
+        stored.apply(&batch);
+        disk.begin(batch);
+        disk.complete();
+    }
+    disk.close();
+    assert_eq!((disk.load().unwrap().entries, stored.entries), (Vec::new(), Vec::new()));
 }

@@ -7,7 +7,7 @@ use blixard_node::rng::Rng;
 use blixard_node::stored::Stored;
 use blixard_runtime::conformance::RandomBatches;
 use blixard_runtime::{Disk, DiskError};
-use blixard_sim::backends::disk::{Engine, Loss, SimDisk};
+use blixard_sim::backends::disk::{Engine, JOURNAL_LEN, Loss, SimDisk};
 
 /// A disk with some history, and its content.
 fn with_history(seed: u64) -> (SimDisk, Stored) {
@@ -75,8 +75,13 @@ fn every_flipped_bit_in_the_headers_is_noticed() {
             true => disk.crash(Loss::Process, &mut Rng::new(3, 1)),
             false => disk.close(),
         }
-        // Magic, format and checksum; both commit marks; redb's header and its commit slots.
-        for byte in (0..24).chain(512..524).chain(1024..1036).chain(4096..4416) {
+        // Magic, format and checksum; both commit marks; the journal's first header; redb's header and its commit slots.
+        for byte in (0..32)
+            .chain(512..524)
+            .chain(1024..1036)
+            .chain(4096..4112)
+            .chain(4096 + JOURNAL_LEN..4416 + JOURNAL_LEN)
+        {
             for bit in 0..8 {
                 let rotten = disk.copy();
                 rotten.flip(byte, bit);

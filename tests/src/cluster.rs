@@ -150,7 +150,7 @@ impl Host {
             settings: Settings { voters_max: 3, ..Settings::default() },
             invite,
             seed: self.seed ^ (self.id << 48) ^ (start << 32),
-            own_thread: false,
+            disk_thread: false,
         };
         let (mut disk, vms, vm_clock) = (self.disk.clone(), self.vms.clone(), clock.clone());
         let parts = Parts {

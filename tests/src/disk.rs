@@ -80,6 +80,10 @@ impl Home for MemoryHome {
         self.name.clone()
     }
 
+    fn journal_len(&self) -> u64 {
+        64 << 10
+    }
+
     fn open(&mut self) -> Result<Option<MemoryFile>, DiskError> {
         Ok(lock(&self.files).store.clone())
     }

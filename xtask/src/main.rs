@@ -1,5 +1,6 @@
 //! `cargo xtask`: tools for contributors.
 
+mod bench;
 mod bugs;
 mod check;
 mod fuzz;
@@ -37,6 +38,10 @@ enum Cli {
     ///
     /// Exit codes: 0 nothing found; 1 an input failed; 2 usage, or the fuzzer does not build.
     Fuzz(fuzz::Args),
+    /// Measures Blixard and Debian's etcd in turn, and prints the ratios.
+    BenchEtcd(bench::Args),
+    /// Measures clusters of 100 and of 1,000 hosts.
+    BenchHosts(bench::Args),
 }
 
 fn main() -> ExitCode {
@@ -46,6 +51,8 @@ fn main() -> ExitCode {
         Cli::Bugs(args) => bugs::run(&args),
         Cli::Mutants(args) => mutants::run(&args),
         Cli::Fuzz(args) => fuzz::run(&args),
+        Cli::BenchEtcd(args) => bench::against_etcd(&args),
+        Cli::BenchHosts(args) => bench::many_hosts(&args),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,

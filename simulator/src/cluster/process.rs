@@ -67,6 +67,7 @@ impl Simulation<'_, Cluster> {
         let host = &mut self.hosts[number];
         host.life += 1;
         host.own.hypervisor.get().detach();
+        host.own.disk.set_level(host.own.level);
         let network = SimNetwork::new(&config.peers);
         let (clock, disk) = (host.clock.clone(), host.own.disk.clone());
         let seed = host.node_rng.u64();

@@ -2,6 +2,9 @@
 
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     // Supervisors come first: they must stay small, without the argument parser and tokio.
     if let Some(code) = blixard::supervise::run_if_asked(std::env::args_os()) {

@@ -46,12 +46,12 @@ impl FromStr for Key {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WRONG: &str = "a key has 64 hexadecimal digits";
         let text: &[u8; 64] = text.as_bytes().try_into().map_err(|_| WRONG)?;
-        let digit = |at: usize| char::from(text[at]).to_digit(16).ok_or(WRONG);
-        let mut key = [0; 32];
-        for (at, byte) in key.iter_mut().enumerate() {
-            *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
-        }
-        Ok(Self(key))
+        // Without branches, because the sender's key is read for each message.
+        let digits = text.map(|c| (c & 0xf) + 9 * (c >> 6));
+        let is_valid = text.iter().fold(true, |all, c| all & c.is_ascii_hexdigit());
+        is_valid
+            .then(|| Self(std::array::from_fn(|at| digits[2 * at] << 4 | digits[2 * at + 1])))
+            .ok_or(WRONG)
     }
 }
 

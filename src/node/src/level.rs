@@ -14,7 +14,7 @@
 //! | 4 | pinned VMs: they run on without a lease; leases that become shorter; VMs stay with their volumes; VMs can be moved by hand; starts wait for room; priorities and groups of VMs |
 //! | 5 | VMs move while they run |
 //! | 6 | a VM that moves while it runs keeps others of its group away from its next host, too; no volumes move to a host that leaves |
-//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network |
+//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network; stores with a journal |
 //!
 //! A host announces its level with a label. Versions of level 1 store and forward labels that they
 //! do not know, so all replicas have the same state.
@@ -36,6 +36,10 @@ impl Level {
     pub const NEWEST: Self = Self(7);
     /// The first level with health checks, roll-outs, pauses on request, balloons and the private network.
     pub const GUESTS: Self = Self(7);
+    /// The first level whose VMs keep the events of live moves and freezes in a crash loop.
+    pub const KEPT_CAUSES: Self = Self(7);
+    /// The first level whose hosts can read a store with a journal.
+    pub const JOURNAL: Self = Self(7);
     /// The first level with [`Action::RaiseLevel`].
     pub const RAISED: Self = Self(2);
     /// The first level that stores the reason of a cordon.

@@ -198,7 +198,9 @@ impl Node {
         if self.fresh {
             return Some(self.now.boot);
         }
-        self.timers().into_iter().flatten().min()
+        const NEVER: Time = Time(u64::MAX);
+        let first = self.timers().iter().fold(NEVER, |first, timer| first.min(timer.unwrap_or(NEVER)));
+        (first < NEVER).then_some(first)
     }
 
     /// Everything that happens because time passes.

@@ -28,10 +28,10 @@ impl Rng {
     /// If `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "bound must not be 0");
-        let threshold = bound.wrapping_neg() % bound;
         loop {
             let wide = u128::from(self.u64()) * u128::from(bound);
-            if wide as u64 >= threshold {
+            // The first test nearly always saves the division.
+            if wide as u64 >= bound || wide as u64 >= bound.wrapping_neg() % bound {
                 return (wide >> 64) as u64;
             }
         }

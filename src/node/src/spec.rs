@@ -20,7 +20,7 @@ pub type Labels = BTreeMap<String, String>;
 /// A VM name: 1 to 63 of `a-z`, `0-9` and `-`, beginning and ending with a letter or digit (an RFC
 /// 1123 label).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct VmName(String);
+pub struct VmName(Arc<str>);
 
 impl VmName {
     /// The longest name, in bytes.
@@ -30,15 +30,15 @@ impl VmName {
     ///
     /// # Errors
     /// If `name` is not a valid VM name.
-    pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
-        let name = name.into();
+    pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidName> {
+        let name = name.as_ref();
         let is_edge = |c: &u8| c.is_ascii_lowercase() || c.is_ascii_digit();
         let bytes = name.as_bytes();
         let edges = bytes.first().is_some_and(is_edge) && bytes.last().is_some_and(is_edge);
         if edges && bytes.len() <= Self::LEN_MAX && bytes.iter().all(|c| is_edge(c) || *c == b'-') {
-            Ok(Self(name))
+            Ok(Self(name.into()))
         } else {
-            Err(InvalidName { name })
+            Err(InvalidName { name: name.into() })
         }
     }
 

@@ -169,6 +169,20 @@ impl WriteBatch {
     }
 }
 
+/// The batch that writes all of it to an empty disk.
+impl From<Stored> for WriteBatch {
+    fn from(Stored { identity, hard_state, snapshot, entries, agent }: Stored) -> Self {
+        Self {
+            identity,
+            snapshot,
+            append: entries,
+            hard_state: Some(hard_state),
+            agent: Some(agent),
+            ..Self::default()
+        }
+    }
+}
+
 impl Stored {
     /// Applies `batch`. Defines the behaviour of a disk: the conformance suite of `blixard-runtime`
     /// compares each implementation with this one.

@@ -65,12 +65,7 @@
 //! // The first node of a cluster starts with a snapshot that contains only itself.
 //! let first = blixard_node::bootstrap(&config, &Settings::default(), ClusterId(1), 7)?;
 //! let mut disk = MemoryDisk::default();
-//! disk.begin(WriteBatch {
-//!     identity: first.identity,
-//!     snapshot: first.snapshot,
-//!     hard_state: Some(first.hard_state),
-//!     ..WriteBatch::default()
-//! });
+//! disk.begin(WriteBatch::from(first));
 //!
 //! let clock = ManualClock(Cell::new(Time(1)));
 //! let mut runtime = Runtime::open(config, 7, clock, NoNetwork, disk, NoVms)?;

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 use crate::root;
 
 /// Each crate of the workspace, with the crates of the workspace that it may depend on.
-const ALLOWED: [(&str, &[&str]); 10] = [
+const ALLOWED: [(&str, &[&str]); 11] = [
     ("blixard-node", &[]),
     ("blixard-runtime", &["blixard-node"]),
     ("blixard-proto", &["blixard-node"]),
@@ -17,6 +17,7 @@ const ALLOWED: [(&str, &[&str]); 10] = [
     ("blixard", &["blixard-node", "blixard-runtime", "blixard-proto", "blixard-toml"]),
     ("xtask", &["blixard-sim"]),
     ("replicated-counter", &["blixard-sim"]),
+    ("blixard-bench", &["blixard", "blixard-node", "blixard-proto", "blixard-runtime"]),
     ("blixard-fuzz", &["blixard", "blixard-node", "blixard-proto"]),
     ("blixard-tests", &["blixard", "blixard-node", "blixard-proto", "blixard-runtime", "blixard-sim"]),
 ];

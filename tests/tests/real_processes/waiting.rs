@@ -32,7 +32,11 @@ async fn vm_with_a_low_priority_waits_for_an_important_one() {
         view.members.iter().any(|host| host.stranded.iter().any(|vm| vm.as_str() == "vip"))
     };
     cluster.until("the leader knows that vip has no other host", is_known).await;
-    assert!(cli(&cluster, &["capacity"]).contains("no other host could take vip"));
+    let capacity = cli(&cluster, &["capacity"]);
+    assert!(
+        capacity.contains("no other host could take vip") && capacity.contains("died, 0 vCPUs"),
+        "{capacity}"
+    );
 
     cli(&cluster, &["vm", "stop", "vip"]);
     cluster.until_started_again(std::slice::from_ref(stopped), &before).await;

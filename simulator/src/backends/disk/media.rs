@@ -210,6 +210,9 @@ impl Media {
 
     pub(super) fn create_temporary(&mut self) -> io::Result<usize> {
         self.count()?;
+        if self.space.is_full && self.seen.store.is_some() {
+            return Err(no_space());
+        }
         let file = self.seen.files.len();
         (self.space.allocated, self.space.freed) = (0, 0);
         self.record(Op::Create { file });

@@ -17,6 +17,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::task::Poll;
 
+use blixard_node::level::Level;
 use blixard_node::rng::Rng;
 use blixard_node::stored::{Stored, WriteBatch};
 use blixard_runtime::{Disk, DiskError};
@@ -27,6 +28,9 @@ use redb_disk::StoredInRedb;
 
 /// The maximum number of acknowledged batches that a disk with faulty syncs loses.
 pub const LOST_BATCHES_MAX: usize = 64;
+
+/// The length of the journal of the production store. It is short, so that it is often full.
+pub const JOURNAL_LEN: u64 = 8 << 10;
 
 /// The implementation of a [`SimDisk`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +132,7 @@ trait Medium: fmt::Debug {
     fn is_dead(&self) -> bool;
     fn set_lying_sync(&mut self, lying: bool);
     fn set_full(&mut self, _is_full: bool) {}
+    fn set_level(&mut self, _level: Level) {}
     fn close(&mut self) {}
     fn tear_backwards(&mut self) {}
     fn die_after(&mut self, _ops: u32) {}
@@ -182,14 +187,7 @@ impl SimDisk {
     pub fn holding(engine: Engine, path: impl Into<String>, stored: Stored) -> Result<Self, DiskError> {
         let mut disk = Self::new(engine, path);
         disk.load()?;
-        disk.begin(WriteBatch {
-            identity: stored.identity,
-            snapshot: stored.snapshot,
-            append: stored.entries,
-            hard_state: Some(stored.hard_state),
-            agent: Some(stored.agent),
-            ..WriteBatch::default()
-        });
+        disk.begin(stored.into());
         disk.complete();
         disk.close();
         disk.0.borrow().outcome.clone()?;
@@ -285,6 +283,11 @@ impl SimDisk {
     /// disk ignores this, because its batches have no inner order.
     pub fn tear_backwards(&self) {
         self.medium().tear_backwards();
+    }
+
+    /// The next process has a version of this level, which decides about the format of the store.
+    pub fn set_level(&self, level: Level) {
+        self.medium().set_level(level);
     }
 
     /// Injects a fault.

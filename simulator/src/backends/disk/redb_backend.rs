@@ -64,6 +64,7 @@ impl StoreFile for SimBackend {
 pub(super) struct SimHome<'a> {
     pub(super) media: Shared,
     pub(super) path: &'a str,
+    pub(super) journal_len: u64,
 }
 
 impl SimHome<'_> {
@@ -81,6 +82,10 @@ impl Home for SimHome<'_> {
 
     fn path(&self) -> String {
         self.path.to_owned()
+    }
+
+    fn journal_len(&self) -> u64 {
+        self.journal_len
     }
 
     fn open(&mut self) -> Result<Option<SimBackend>, DiskError> {

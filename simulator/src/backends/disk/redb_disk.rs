@@ -2,18 +2,20 @@
 
 use std::task::Poll;
 
+use blixard_node::level::Level;
 use blixard_node::rng::Rng;
 use blixard_node::stored::{Stored, WriteBatch};
 use blixard_runtime::{Disk, DiskError, RedbDisk};
 
 use super::media::Media;
 use super::redb_backend::{Shared, SimBackend, SimHome};
-use super::{Cost, Fault, Loss, Medium};
+use super::{Cost, Fault, JOURNAL_LEN, Loss, Medium};
 
 /// A medium, and the store that is open on it.
 #[derive(Debug, Default)]
 pub(super) struct StoredInRedb {
     media: Shared,
+    without_journal: bool,
     open: Option<RedbDisk<SimBackend>>,
     /// The result of the current batch. redb has completed it already, but the simulation has not.
     outcome: Option<Result<(), DiskError>>,
@@ -22,7 +24,8 @@ pub(super) struct StoredInRedb {
 impl Medium for StoredInRedb {
     fn load(&mut self, path: &str) -> Result<Stored, DiskError> {
         if self.open.is_none() {
-            let opened = RedbDisk::open(&mut SimHome { media: self.media.clone(), path })?;
+            let journal_len = if self.without_journal { 0 } else { JOURNAL_LEN };
+            let opened = RedbDisk::open(&mut SimHome { media: self.media.clone(), path, journal_len })?;
             self.open = Some(opened);
             self.media.lock().settle();
         }
@@ -83,11 +86,15 @@ impl Medium for StoredInRedb {
     }
 
     fn copy(&self) -> Box<dyn Medium> {
-        Box::new(Self { media: Shared::new(self.media.lock().copy()), open: None, outcome: None })
+        Box::new(Self { media: Shared::new(self.media.lock().copy()), open: None, outcome: None, ..*self })
     }
 
     fn rot(&mut self, bits: u32, rng: &mut Rng) {
         self.media.lock().rot(bits, rng);
+    }
+
+    fn set_level(&mut self, level: Level) {
+        self.without_journal = level < Level::JOURNAL;
     }
 
     fn tear_backwards(&mut self) {

@@ -32,11 +32,12 @@ pub(in crate::checkers) fn others_at<'a>(
 }
 
 /// Only labels, policies, ports, the health check and the size of the balloon change while a VM runs. A pinned VM
-/// stays pinned.
+/// stays pinned, and a VM of a group gets no other health check.
 pub(in crate::checkers) fn needs_restart(vm: &Vm, new: &Arc<VmSpec>) -> bool {
     let VmSpec { scheduling, restart, failover, on_isolation, ports, health, balloon_mib, .. } =
         VmSpec::clone(new);
     let balloon_mib = vm.spec.balloon_mib.map(|old| balloon_mib.unwrap_or(old));
+    let health = if new.group().is_some() { health.and(vm.spec.health.clone()) } else { health };
     let followed = VmSpec {
         scheduling,
         restart,

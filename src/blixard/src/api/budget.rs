@@ -3,9 +3,9 @@
 //! Users of this machine and people from other machines have a budget each, in bytes. Neither can use
 //! up what the other needs, or what members need.
 //!
-//! A call waits for enough room for its largest possible answer. From the encoded answer on, it only
-//! keeps room for the actual size, until the client has received it. A client that does not read its
-//! answers loses its connection.
+//! A call waits for enough room for a large answer. From the encoded answer on, it keeps room for the
+//! actual size, until the client has received it. A client that does not read its answers loses its
+//! connection.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -21,7 +21,7 @@ use blixard_proto::error::status;
 use bytes::Bytes;
 use hyper::body::{Body as _, Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -45,25 +45,44 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a client may take to receive an answer.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// The room for the answer to a method. While the answer is made, it is in memory in several forms.
-fn room_for(path: &str) -> u32 {
-    match path.rsplit('/').next().unwrap_or_default() {
-        "List" | "Changes" | "Backup" => 4 << 20,
-        "Status" => 1 << 20,
-        "Get" => 512 << 10,
-        _ => 64 << 10,
+/// An answer up to this length needs no room, and no task that watches it. It is smaller than its stream, and the
+/// number of streams is limited.
+const SHORT_ANSWER_MAX: usize = 768;
+
+/// The kinds of methods, by their answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    /// It may have a long answer, or a stream of them. While an answer is made, it is in memory in several forms.
+    Long(u32),
+    /// It reads a VM, which is nearly always small. A large one is refused if there is no room for it.
+    Get,
+    Short,
+}
+
+impl Method {
+    fn at(path: &str) -> Self {
+        match path.rsplit('/').next().unwrap_or_default() {
+            "List" | "Changes" | "Backup" => Self::Long(4 << 20),
+            "Status" => Self::Long(1 << 20),
+            "Get" => Self::Get,
+            _ => Self::Short,
+        }
+    }
+
+    fn room(self) -> u32 {
+        if let Self::Long(len) = self { len } else { 64 << 10 }
     }
 }
 
 /// The budgets of all clients.
 #[derive(Clone, Debug)]
 pub(super) struct Budgets {
-    users: Budget,
-    people: Budget,
+    users: Arc<Budget>,
+    people: Arc<Budget>,
 }
 
 /// The budget of one kind of caller.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Budget {
     who: &'static str,
     calls_max: usize,
@@ -79,14 +98,14 @@ impl Default for Budgets {
 }
 
 impl Budget {
-    fn new(who: &'static str, calls_max: usize) -> Self {
-        Self {
+    fn new(who: &'static str, calls_max: usize) -> Arc<Self> {
+        Arc::new(Self {
             who,
             calls_max,
             calls: Arc::new(Semaphore::new(calls_max)),
             requests: Arc::new(Semaphore::new(REQUESTS_BYTES_MAX)),
             answers: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
-        }
+        })
     }
 
     fn is_full(&self, what: &str, max: usize) -> Status {
@@ -94,12 +113,12 @@ impl Budget {
         status(&RequestError::Overloaded { what, max: max as u64 })
     }
 
-    /// Waits for room for an answer of `len` bytes.
-    async fn enter(&self, len: u32) -> Result<Room, Status> {
+    /// Waits for room for an answer.
+    async fn enter(&self, method: Method) -> Result<Room, Status> {
         let call = Arc::clone(&self.calls).try_acquire_owned();
         let call = call.map_err(|_| self.is_full("queue of requests from", self.calls_max))?;
-        match timeout(WAIT_MAX, Arc::clone(&self.answers).acquire_many_owned(len)).await {
-            Ok(Ok(answer)) => Ok(Room { _call: call, answer }),
+        match timeout(WAIT_MAX, Arc::clone(&self.answers).acquire_many_owned(method.room())).await {
+            Ok(Ok(answer)) => Ok(Room { method, _call: call, answer }),
             _ => Err(self.is_full("memory (in bytes) for answers to", ANSWERS_BYTES_MAX)),
         }
     }
@@ -108,14 +127,18 @@ impl Budget {
 /// The part of a budget that a call has.
 #[derive(Debug)]
 struct Room {
+    method: Method,
     _call: OwnedSemaphorePermit,
     answer: OwnedSemaphorePermit,
 }
 
 impl Room {
-    /// Returns everything above `len` bytes.
-    fn shrink(&mut self, len: usize) {
+    /// Keeps exactly `len` bytes. Returns false if that is more than the budget has left.
+    fn resize(&mut self, len: usize) -> bool {
         drop(self.answer.split(self.answer.num_permits().saturating_sub(len)));
+        let missing = len - self.answer.num_permits();
+        let more = Arc::clone(self.answer.semaphore()).try_acquire_many_owned(missing as u32);
+        more.map(|more| self.answer.merge(more)).is_ok()
     }
 }
 
@@ -159,7 +182,7 @@ where
         let clone = self.service.clone();
         let mut service = std::mem::replace(&mut self.service, clone);
         Box::pin(async move {
-            let room = match budget.enter(room_for(request.uri().path())).await {
+            let room = match budget.enter(Method::at(request.uri().path())).await {
                 Ok(room) => room,
                 Err(status) => return Ok(status.into_http()),
             };
@@ -181,9 +204,16 @@ async fn keep_room(response: Response<Body>, mut room: Room, origin: Option<Orig
         Poll::Pending => Poll::Ready(None),
     })
     .await;
+    let len = first.iter().flatten().next().map(|frame| frame.data_ref().map_or(0, Bytes::len));
+    if !matches!(room.method, Method::Long(_)) && len.is_some_and(|len| len <= SHORT_ANSWER_MAX) {
+        return Response::from_parts(head, Body::new(Outgoing { first, unread: None, body, room: None }));
+    }
     let (alive, received) = oneshot::channel::<Infallible>();
-    if let Some(Ok(frame)) = &first {
-        room.shrink(frame.data_ref().map_or(0, Bytes::len));
+    if let Some(len) = len {
+        if !room.resize(len) && room.method == Method::Get {
+            let what = "this member's memory (in bytes) for answers".into();
+            return status(&RequestError::Overloaded { what, max: ANSWERS_BYTES_MAX as u64 }).into_http();
+        }
         tokio::spawn(async move {
             if timeout(ANSWER_MAX, received).await.is_err()
                 && let Some(origin) = origin
@@ -193,14 +223,14 @@ async fn keep_room(response: Response<Body>, mut room: Room, origin: Option<Orig
             }
         });
     }
-    let room = Arc::new(room);
+    let room = Some(Arc::new(room));
     Response::from_parts(head, Body::new(Outgoing { first, unread: Some(alive), body, room }))
 }
 
 /// The memory of a request.
 #[derive(Debug)]
 struct Received {
-    budget: Budget,
+    budget: Arc<Budget>,
     len: AtomicUsize,
 }
 
@@ -225,12 +255,19 @@ impl Drop for Received {
 struct Incoming {
     body: Body,
     received: Arc<Received>,
-    late: Pin<Box<Sleep>>,
+    began: Instant,
+    /// Set when the request has to be waited for. Most arrive at once.
+    late: Option<Pin<Box<Sleep>>>,
 }
 
 impl Incoming {
     fn new(body: Body, received: Arc<Received>) -> Self {
-        Self { body, received, late: Box::pin(sleep(REQUEST_MAX)) }
+        Self { body, received, began: Instant::now(), late: None }
+    }
+
+    fn is_late(&mut self, cx: &mut Context<'_>) -> bool {
+        let late = self.late.get_or_insert_with(|| Box::pin(sleep_until(self.began + REQUEST_MAX)));
+        late.as_mut().poll(cx).is_ready()
     }
 }
 
@@ -247,7 +284,7 @@ impl hyper::body::Body for Incoming {
                 let grown = self.received.grow(frame.data_ref().map_or(0, Bytes::len));
                 Poll::Ready(Some(grown.map(|()| frame)))
             }
-            Poll::Pending if self.late.as_mut().poll(cx).is_ready() => {
+            Poll::Pending if self.is_late(cx) => {
                 let late = format!("the request was not complete within {REQUEST_MAX:?}");
                 Poll::Ready(Some(Err(Status::deadline_exceeded(late))))
             }
@@ -270,7 +307,7 @@ struct Outgoing {
     /// Dropped when the first part is sent. Streams go on after that.
     unread: Option<oneshot::Sender<Infallible>>,
     body: Body,
-    room: Arc<Room>,
+    room: Option<Arc<Room>>,
 }
 
 struct Part {
@@ -297,7 +334,7 @@ impl hyper::body::Body for Outgoing {
             Some(frame) => Poll::Ready(Some(frame)),
             None => Pin::new(&mut self.body).poll_frame(cx),
         };
-        let (unread, room) = (self.unread.take(), Arc::clone(&self.room));
+        let (unread, Some(room)) = (self.unread.take(), self.room.clone()) else { return frame };
         let keep = |data| Bytes::from_owner(Part { data, _unread: unread, _room: room });
         frame.map_ok(|frame| frame.map_data(keep))
     }
@@ -330,7 +367,7 @@ mod tests {
     }
 
     fn free(budgets: &Budgets) -> [usize; 3] {
-        let Budget { calls, requests, answers, .. } = &budgets.people;
+        let Budget { calls, requests, answers, .. } = &*budgets.people;
         [calls, requests, answers].map(|budget| budget.available_permits())
     }
 
@@ -368,7 +405,7 @@ mod tests {
         let (near, _far) = tokio::io::duplex(1);
         let mut connection = Connection::new(near, net::Caller::Network { key: None });
         let budgets = Budgets::default();
-        let room = budgets.people.enter(1).await.unwrap();
+        let room = budgets.people.enter(Method::at("Backup")).await.unwrap();
         let answer = Response::new(Body::new(Full::new(Bytes::from_static(b"1"))));
         let began = tokio::time::Instant::now();
         let unread = keep_room(answer, room, Some(connection.connect_info())).await;
@@ -382,7 +419,7 @@ mod tests {
     async fn stream_stays_open_while_it_is_read() {
         let (near, _far) = tokio::io::duplex(1);
         let mut connection = Connection::new(near, net::Caller::Network { key: None });
-        let room = Budgets::default().people.enter(1).await.unwrap();
+        let room = Budgets::default().people.enter(Method::at("Backup")).await.unwrap();
         let parts =
             tokio_stream::iter(["1", "2"].map(|text| Ok::<_, Status>(Frame::data(Bytes::from(text)))));
         let answer = Response::new(Body::new(http_body_util::StreamBody::new(parts)));
@@ -390,6 +427,21 @@ mod tests {
         drop(stream.body_mut().frame().await.unwrap());
         assert!(timeout(2 * ANSWER_MAX, connection.read(&mut [0])).await.is_err(), "the connection is open");
         assert!(stream.body_mut().frame().await.is_some());
+    }
+
+    #[tokio::test]
+    async fn large_vm_takes_more_room_or_is_refused() {
+        let budgets = Budgets::default();
+        let _unread = [
+            call(&budgets, "/Service/Get", SHORT_ANSWER_MAX).await,
+            call(&budgets, "/Service/Get", 15 << 20).await,
+        ];
+        assert_eq!(free(&budgets), [255, REQUESTS_BYTES_MAX, 1 << 20]);
+        let refused = call(&budgets, "/Service/Get", 2 << 20).await;
+        assert_eq!(
+            Status::from_header_map(refused.headers()).unwrap().code(),
+            tonic::Code::ResourceExhausted
+        );
     }
 
     #[tokio::test]

@@ -93,7 +93,8 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let key = access::key_in(request.extensions());
         let is_stranger = !self.peers.may_be_member(key);
-        let stream = request.extensions().get::<Origin>().and_then(Origin::open_stream);
+        let origin = request.extensions().get::<Origin>().cloned();
+        let stream = origin.as_ref().and_then(Origin::open_stream);
         if is_stranger && stream.is_none() {
             let reason = "a node needs one stream only";
             return Box::pin(async move { Ok(Status::resource_exhausted(reason).into_http()) });
@@ -113,6 +114,7 @@ where
                 late: Box::pin(sleep(STRANGER_MESSAGE_MAX)),
                 key,
                 is_stranger,
+                origin,
                 peers,
                 budgets,
                 room,
@@ -141,6 +143,8 @@ struct Messages {
     late: Pin<Box<Sleep>>,
     key: Option<Key>,
     is_stranger: bool,
+    /// The connection, until its caller is known to be a member.
+    origin: Option<Origin>,
     peers: Peers,
     budgets: Budgets,
     room: Room,
@@ -160,6 +164,8 @@ impl Messages {
             }
             return Ok(());
         }
+        let is_member = |_: &mut _| self.key.is_some_and(|key| self.peers.member_with(key).is_some());
+        self.origin.take_if(is_member).iter().for_each(Origin::joined);
         self.late.as_mut().reset(Instant::now() + MESSAGE_MAX);
         let budget = if len <= SMALL_LEN_MAX { &self.budgets.small } else { &self.budgets.large };
         // Longer messages are refused when their head is read.

@@ -255,7 +255,6 @@ fn server() -> tonic::transport::Server {
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(std::time::Duration::from_secs(5)))
         // Many times what a client needs. The node limits how long each request waits.
-        .concurrency_limit_per_connection(STREAMS_MAX)
         .max_concurrent_streams(STREAMS_MAX as u32)
         .initial_stream_window_size(WINDOW_LEN)
         .initial_connection_window_size(WINDOW_LEN);

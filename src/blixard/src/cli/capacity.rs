@@ -14,6 +14,9 @@ use super::view::{Cluster, Member};
 struct Capacity {
     /// Every VM that may move would find another host after the loss of any one host.
     survives_one: bool,
+    /// The room on all hosts together that stays free after such a loss.
+    vcpus_left: u64,
+    memory_mib_left: u64,
     hosts: Vec<Room>,
 }
 
@@ -56,7 +59,16 @@ impl Capacity {
             }
         };
         let survives_one = members.iter().all(|member| member.stranded.is_empty());
-        Self { survives_one, hosts: members.iter().map(room).collect() }
+        let hosts: Vec<_> = members.iter().map(room).collect();
+        // A host that dies takes its free room along, and its VMs need room elsewhere.
+        let left = |amounts: fn((&Room, &Member)) -> (u64, u64)| {
+            let amounts = || hosts.iter().zip(members).map(amounts);
+            let largest = amounts().map(|(free, used)| free + used).max().unwrap_or(0);
+            amounts().map(|(free, _)| free).sum::<u64>().saturating_sub(largest)
+        };
+        let vcpus_left = left(|(room, host)| (room.vcpus_free.into(), host.vcpus_used.into()));
+        let memory_mib_left = left(|(room, host)| (room.memory_mib_free, host.memory_mib_used));
+        Self { survives_one, vcpus_left, memory_mib_left, hosts }
     }
 }
 
@@ -76,6 +88,10 @@ impl Show for Capacity {
             ]);
         }
         let note = "VMs with volumes wait for their host, whatever room there is.\n";
-        format!("{}\n{note}", trimmed(&table))
+        let (vcpus, memory) = (self.vcpus_left, memory(self.memory_mib_left));
+        format!(
+            "{}\nIf any one host died, {vcpus} vCPUs and {memory} would stay free in all.\n{note}",
+            trimmed(&table)
+        )
     }
 }

@@ -316,7 +316,7 @@ pub(super) async fn transfer_leader(
     }
 }
 
-fn voters(cluster: &ClusterView) -> Vec<NodeId> {
+pub(super) fn voters(cluster: &ClusterView) -> Vec<NodeId> {
     let votes = |member: &&MemberView| matches!(member.role, Role::Leader | Role::Voter);
     cluster.members.iter().filter(votes).map(|member| member.node).collect()
 }

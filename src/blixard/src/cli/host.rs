@@ -1,13 +1,13 @@
 //! `blixard host …`
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use blixard_node::error::RequestError;
 use blixard_node::ids::NodeId;
 use blixard_node::request::{Transition, VmView};
 use blixard_node::spec::{Phase, Wanted};
-use blixard_node::state::live_moves::{MOVING, NOT_MOVED};
+use blixard_node::state::live_moves::MOVING;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{ListVmsRequest, MoveVmRequest};
 use comfy_table::Cell;
@@ -16,17 +16,20 @@ use tokio::time::sleep;
 
 use super::args::{Host, HostCommand};
 use super::client::Client;
-use super::cluster::{cordon, pause, transfer_leader};
+use super::cluster::{cordon, pause, transfer_leader, voters};
 use super::error::{CliError, Exit};
 use super::output::{Output, Show, trimmed};
 use super::vm::move_gently;
-use super::{move_volumes, people, rebalance};
+use super::{move_target, move_volumes, people, rebalance};
 
 /// The reason of the cordon, for `cluster status`.
 const DRAINED: &str = "drained";
 
 /// The most VMs that leave a host at the same time. They share its network and disks.
 const AT_ONCE: usize = 4;
+
+/// The pause before VMs that could not move are tried again.
+const RETRY: Duration = Duration::from_secs(5);
 
 /// `host drain`. Scripts read these fields: add new ones, but never rename or remove any.
 #[derive(Clone, Debug, Serialize)]
@@ -90,7 +93,7 @@ async fn drain(
         return Err(CliError::Usage(reason));
     }
     cordon(client, output, node, true, DRAINED.into()).await?;
-    if cluster.leader == Some(node) && cluster.members.len() > 1 {
+    if cluster.leader == Some(node) && voters(&cluster).len() > 1 {
         transfer_leader(client, output, None, wait).await?;
     }
     let mut stays = move_all(client, output, node, (wait, false)).await?;
@@ -99,9 +102,13 @@ async fn drain(
         let names: Vec<_> = stays.iter().map(|stays| stays.vm.as_str()).collect();
         let when = humantime::format_duration(Duration::from_secs(left.as_secs()));
         output.progress(&format!("{}: cannot move, will stop in {when}", names.join(", ")));
-        sleep(left).await;
-        client.restart_timeout();
-        stays = move_all(client, output, node, (wait, true)).await?;
+        let mut is_due = false;
+        while !stays.is_empty() && !is_due {
+            sleep(deadline.saturating_sub(began.elapsed()).min(RETRY)).await;
+            client.restart_timeout();
+            is_due = began.elapsed() >= deadline;
+            stays = move_all(client, output, node, (wait, is_due)).await?;
+        }
     }
     let state = if wait { State::Drained } else { State::Draining };
     Ok(Drained { node: node.0, state, stays })
@@ -124,7 +131,7 @@ async fn undrain(
     Ok(Drained { node: node.0, state: State::Undrained, stays })
 }
 
-/// The running VMs that have left a host since it was cordoned last.
+/// The running VMs that have left a host since it was cordoned.
 async fn left_since_drain(client: &mut Client, node: NodeId) -> Result<Vec<VmView>, CliError> {
     let changes = people::changes(client, u32::MAX).await?;
     let Some(drained) = changes.cordoned(node) else { return Ok(Vec::new()) };
@@ -154,9 +161,9 @@ pub(super) async fn move_all(
     node: NodeId,
     (wait, stops): (bool, bool),
 ) -> Result<Vec<Stays>, CliError> {
-    let mut stays = BTreeMap::new();
+    let (mut stays, mut tried_live) = (BTreeMap::new(), BTreeSet::new());
     loop {
-        let here = vms_on(client, node).await?;
+        let (here, stopped) = vms_on(client, node).await?;
         let moving = |vm: &&VmView| {
             vm.wanted == Wanted::Stopped || vm.phase == Phase::Stopping || vm.reason.starts_with(MOVING)
         };
@@ -173,7 +180,7 @@ pub(super) async fn move_all(
             if wait && waits.len() >= AT_ONCE {
                 break;
             }
-            match move_away(client, vm, stops).await? {
+            match move_away(client, vm, stops, tried_live.insert(vm.id)).await? {
                 None => {
                     output.progress(&format!("{name}: moving away from node {}", node.0));
                     waits.push(vm);
@@ -182,17 +189,10 @@ pub(super) async fn move_all(
             }
         }
         if waits.is_empty() || !wait {
-            let mut left = Vec::new();
-            for vm in &here {
-                let name = vm.name.to_string();
-                let reason = match stays.remove(&name) {
-                    Some(_) if needs_copy(vm) && wait => copy_away(client, output, vm).await?,
-                    Some(_) if needs_copy(vm) => Some("its volumes are only copied without --no-wait".into()),
-                    reason => reason,
-                };
-                left.extend(reason.map(|reason| Stays { vm: name, reason }));
-            }
-            return Ok(left);
+            let refused = here.iter().filter_map(|vm| Some((vm, stays.remove(vm.name.as_str())?)));
+            // After the deadline, these are meant to wait for the host.
+            let stopped = stopped.iter().filter(|_| !stops).map(|vm| (vm, "its data is on this host".into()));
+            return copy_all(client, output, refused.chain(stopped).collect(), wait).await;
         }
         let names: Vec<_> = waits.iter().map(|vm| vm.name.to_string()).collect();
         pause(client, || CliError::Pending {
@@ -201,6 +201,25 @@ pub(super) async fn move_all(
         })
         .await?;
     }
+}
+
+/// Copies the volumes of the VMs that the cluster cannot move, one at a time. Returns those that stay.
+async fn copy_all(
+    client: &mut Client,
+    output: Output,
+    vms: Vec<(&VmView, String)>,
+    wait: bool,
+) -> Result<Vec<Stays>, CliError> {
+    let mut stays = Vec::new();
+    for (vm, reason) in vms {
+        let reason = match (needs_copy(vm), wait) {
+            (true, true) => copy_away(client, output, vm).await?,
+            (true, false) => Some("its volumes are only copied without --no-wait".into()),
+            (false, _) => Some(reason),
+        };
+        stays.extend(reason.map(|reason| Stays { vm: vm.name.to_string(), reason }));
+    }
+    Ok(stays)
 }
 
 /// Whether a VM that the cluster cannot move may leave with a copy of its volumes.
@@ -217,7 +236,12 @@ fn needs_copy(vm: &VmView) -> bool {
 async fn copy_away(client: &mut Client, output: Output, vm: &VmView) -> Result<Option<String>, CliError> {
     client.restart_timeout();
     let unchanged = (vm.name.as_str(), Some(vm.generation.0));
-    match move_volumes::run(client, output, unchanged, None, None).await {
+    let moved = async {
+        let Some(from) = vm.volumes_on else { return Ok(None) };
+        let to = move_target::choose(client, vm, from, None).await?;
+        move_volumes::run(client, output, unchanged, Some(to), None).await
+    };
+    match moved.await {
         // The VM has left the host, and did not run there either.
         Err(error @ (CliError::VmFailed { .. } | CliError::VmExited { .. }))
             if vm.phase != Phase::Running =>
@@ -229,18 +253,27 @@ async fn copy_away(client: &mut Client, output: Output, vm: &VmView) -> Result<O
     }
 }
 
-async fn vms_on(client: &mut Client, node: NodeId) -> Result<Vec<VmView>, CliError> {
+/// The VMs that are assigned to a host, and those without a host whose data is there.
+async fn vms_on(client: &mut Client, node: NodeId) -> Result<(Vec<VmView>, Vec<VmView>), CliError> {
     let page = ListVmsRequest { without_payloads: true, ..Default::default() };
     let (_, vms) = client.list(page, |vm| vm).await?;
-    Ok(vms.into_iter().filter(|vm| vm.assigned.is_some_and(|(host, _)| host == node)).collect())
+    let is_here = |vm: &VmView| match vm.assigned {
+        Some((host, _)) => host == node,
+        None => !vm.deleting && vm.volumes_on.or(vm.last_host.filter(|_| vm.spec.local_volume)) == Some(node),
+    };
+    Ok(vms.into_iter().filter(is_here).partition(|vm| vm.assigned.is_some()))
 }
 
 /// Asks the cluster to move a VM. Returns the reason if it stays.
-async fn move_away(client: &mut Client, vm: &VmView, restart: bool) -> Result<Option<String>, CliError> {
+async fn move_away(
+    client: &mut Client,
+    vm: &VmView,
+    restart: bool,
+    is_first_attempt: bool,
+) -> Result<Option<String>, CliError> {
     if vm.phase == Phase::Exited {
         return Ok(Some("it has exited: stop or delete it".into()));
     }
-    let is_first_attempt = !vm.reason.starts_with(NOT_MOVED);
     if vm.phase == Phase::Running && vm.spec.hypervisor == "qemu" && is_first_attempt && !restart {
         // If that is not possible, it may still move with a restart.
         if matches!(ask_to_move(client, vm, false, true).await, Ok(None)) {

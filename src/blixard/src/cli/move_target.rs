@@ -64,7 +64,7 @@ fn member(cluster: &ClusterView, node: NodeId) -> Option<&MemberView> {
 }
 
 /// The reason why a host cannot take a VM, in the words of the scheduler.
-fn rejection(vm: &VmView, host: &MemberView) -> Option<String> {
+pub(super) fn rejection(vm: &VmView, host: &MemberView) -> Option<String> {
     let (free, want) = (host.capacity.minus(host.used), vm.spec.resources);
     let mut labels = vm.spec.requires.clone();
     labels.insert(backend_label(&vm.spec.hypervisor), "true".into());

@@ -222,7 +222,7 @@ fn start(args: NodeArgs) -> Result<(), Failure> {
         .build()
         .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?;
     let ended = runtime.block_on(serve(args));
-    // Do not wait for threads: that of the turn loop may hang on its disk forever.
+    // Do not wait for threads: they may hang on a disk forever.
     runtime.shutdown_background();
     match ended? {
         End::Retired | End::Abandoned => Ok(()),
@@ -277,8 +277,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         found = find_cluster(&args, (disk, own), &mut config, &mut discovery, data_dir.path()) => found?,
         () = &mut shutdown => return Ok(End::Retired),
     };
-    let runs =
-        StateDir::open(&hypervisors.state_dir).map_err(|error| Failure::failed("BLX-NODE-009", error))?;
+    let runs = StateDir::of(&hypervisors).map_err(|error| Failure::failed("BLX-NODE-009", error))?;
     let private_network = PrivateNetwork::new(id, bound.port(), tls, &hypervisors);
     let vitals = Arc::<Vitals>::default();
     let watchdog = start_watchdog(&args, &vitals)?;
@@ -551,7 +550,7 @@ fn config(
         settings: Settings::default(),
         invite: None,
         seed: super::random_u64().map_err(Failure::internal)?,
-        own_thread: true,
+        disk_thread: true,
     })
 }
 

@@ -79,11 +79,14 @@ impl Changes {
         Self { revision, changes: changes.iter().map(Into::into).collect() }
     }
 
-    /// The revision of the last cordon of a host.
+    /// The revision of the cordon that has closed a host last. A repeated drain cordons it again.
     pub(super) fn cordoned(&self, node: NodeId) -> Option<u64> {
-        let (kind, node) = (word(ChangeKind::HostCordoned), node.0.to_string());
-        let last = self.changes.iter().rfind(|change| change.change == kind && change.target == node);
-        last.map(|change| change.revision)
+        let node = node.0.to_string();
+        let is = |change: &Change, kind| change.change == word(kind) && change.target == node;
+        let newest_first =
+            self.changes.iter().rev().skip_while(|change| !is(change, ChangeKind::HostCordoned));
+        let closed = newest_first.take_while(|change| !is(change, ChangeKind::HostUncordoned));
+        closed.filter(|change| is(change, ChangeKind::HostCordoned)).last().map(|change| change.revision)
     }
 }
 

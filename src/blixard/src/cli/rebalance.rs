@@ -1,16 +1,18 @@
 //! `blixard host rebalance`: moves VMs from hosts with many to hosts with few.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use blixard_node::ids::NodeId;
 use blixard_node::request::{ClusterView, MemberView, VmView};
-use blixard_node::spec::{Phase, Resources, VmName};
+use blixard_node::spec::{HostPort, Phase};
 use blixard_proto::v1::ListVmsRequest;
 use comfy_table::Cell;
 use serde::Serialize;
 
 use super::client::Client;
 use super::error::CliError;
+use super::move_target::rejection;
 use super::output::{Output, Show, trimmed};
 use super::vm;
 
@@ -45,63 +47,59 @@ pub(super) async fn run(client: &mut Client, output: Output, dry_run: bool) -> R
     Ok(Rebalanced { moved: !dry_run, moves })
 }
 
-/// The hosts that take VMs, with their free resources and the VMs that can move.
+/// A host that takes VMs, as it would be after the moves so far.
 #[derive(Debug)]
 struct Host<'a> {
-    free: Resources,
-    vms: u64,
-    movable: BTreeMap<(u64, &'a VmName), Resources>,
+    member: MemberView,
+    ports: BTreeSet<HostPort>,
+    /// The smallest one first.
+    movable: Vec<&'a VmView>,
 }
 
-/// Moves the smallest VM of the fullest host to the emptiest one that has room, until their numbers of VMs
+impl<'a> Host<'a> {
+    fn new(member: &MemberView, vms: &'a [VmView]) -> Self {
+        let own = || vms.iter().filter(|vm| vm.assigned.is_some_and(|(node, _)| node == member.node));
+        let mut movable: Vec<_> = own().filter(|vm| can_move(vm)).collect();
+        movable.sort_by_key(|vm| vm.spec.resources.memory_mib);
+        Self { member: member.clone(), ports: own().flat_map(|vm| vm.spec.host_ports()).collect(), movable }
+    }
+
+    fn can_take(&self, vm: &VmView) -> bool {
+        rejection(vm, &self.member).is_none() && vm.spec.host_ports().all(|port| !self.ports.contains(&port))
+    }
+}
+
+/// The scheduler has put VMs with `spread` or `anti_affinity` where they are on purpose.
+fn can_move(vm: &VmView) -> bool {
+    let scheduling = &vm.spec.scheduling;
+    let is_free = scheduling.spread.is_empty() && scheduling.anti_affinity.is_empty();
+    is_free && vm.phase == Phase::Running && vm.volumes_on.is_none() && vm.spec.may_move()
+}
+
+/// Moves the smallest VM of the fullest host to the emptiest one that can take it, until their numbers of VMs
 /// differ by one at most.
 fn plan(cluster: &ClusterView, vms: &[VmView]) -> Vec<Move> {
     let is_open =
         |member: &&MemberView| member.healthy && !member.cordoned && !member.leaving && !member.awaited;
-    let mut hosts: BTreeMap<NodeId, Host<'_>> = cluster
-        .members
-        .iter()
-        .filter(is_open)
-        .map(|host| {
-            (
-                host.node,
-                Host { free: host.capacity.minus(host.used), vms: host.vms, movable: BTreeMap::new() },
-            )
-        })
-        .collect();
-    let can_move = |vm: &&VmView| vm.phase == Phase::Running && vm.volumes_on.is_none() && vm.spec.may_move();
-    for vm in vms.iter().filter(can_move) {
-        if let Some(host) = vm.assigned.and_then(|(node, _)| hosts.get_mut(&node)) {
-            host.movable.insert((vm.spec.resources.memory_mib, &vm.name), vm.spec.resources);
-        }
-    }
-    let mut moves = Vec::new();
-    while let Some((vm, from, to)) = next_move(&hosts) {
-        let Some(needs) = hosts.get_mut(&from).and_then(|host| {
-            host.vms -= 1;
-            host.movable.remove(&vm)
-        }) else {
-            break;
-        };
-        if let Some(host) = hosts.get_mut(&to) {
-            (host.vms, host.free) = (host.vms + 1, host.free.minus(needs));
-        }
-        moves.push(Move { vm: vm.1.to_string(), from: from.0, to: to.0 });
-    }
-    moves
+    let mut hosts: Vec<_> = cluster.members.iter().filter(is_open).map(|it| Host::new(it, vms)).collect();
+    std::iter::from_fn(|| move_one(&mut hosts)).collect()
 }
 
-type Key<'a> = (u64, &'a VmName);
-
-fn next_move<'a>(hosts: &BTreeMap<NodeId, Host<'a>>) -> Option<(Key<'a>, NodeId, NodeId)> {
-    let mut full: Vec<_> = hosts.iter().collect();
-    full.sort_by_key(|(node, host)| (std::cmp::Reverse(host.vms), **node));
-    full.iter().find_map(|(from, source)| {
-        full.iter().rev().filter(|(_, target)| target.vms + 1 < source.vms).find_map(|(to, target)| {
-            let fits = |(_, needs): &(&Key<'a>, &Resources)| target.free.holds(**needs);
-            source.movable.iter().find(fits).map(|(vm, _)| (*vm, **from, **to))
+fn move_one(hosts: &mut [Host<'_>]) -> Option<Move> {
+    hosts.sort_by_key(|host| (Reverse(host.member.vms), host.member.node));
+    let (from, place, to) = hosts.iter().enumerate().find_map(|(from, source)| {
+        let emptier = |(_, target): &(_, &Host<'_>)| target.member.vms + 1 < source.member.vms;
+        hosts.iter().enumerate().rev().take_while(emptier).find_map(|(to, target)| {
+            Some((from, source.movable.iter().position(|vm| target.can_take(vm))?, to))
         })
-    })
+    })?;
+    let [source, target] = hosts.get_disjoint_mut([from, to]).ok()?;
+    let vm = source.movable.remove(place);
+    source.member.vms -= 1;
+    target.member.vms += 1;
+    target.member.used = target.member.used.plus(vm.spec.resources);
+    target.ports.extend(vm.spec.host_ports());
+    Some(Move { vm: vm.name.to_string(), from: source.member.node.0, to: target.member.node.0 })
 }
 
 impl Show for Rebalanced {
@@ -113,7 +111,11 @@ impl Show for Rebalanced {
         for planned in &self.moves {
             table.add_row(vec![Cell::new(&planned.vm), Cell::new(planned.from), Cell::new(planned.to)]);
         }
-        let note = if self.moved { "" } else { "\nNothing was moved. Each of these VMs would restart.\n" };
+        let note = if self.moved {
+            ""
+        } else {
+            "\nNothing was moved. QEMU guests would run on if possible, all others restart.\n"
+        };
         trimmed(&table) + note
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use blixard_node::request::{ClusterView, MemberView, VmView};
+use blixard_node::hypervisor::FROZEN;
+use blixard_node::request::{ClusterView, MemberView, Transition, VmView};
 use blixard_node::spec::{Isolation, Phase, Wanted};
 use serde::Serialize;
 
@@ -13,7 +14,7 @@ use super::output::{Output, Show, span};
 use super::view;
 use super::vm::check_name;
 
-/// The most events on the page.
+/// The number of newest events on the page. Older ones are shown if they are causes.
 const EVENTS_MAX: usize = 10;
 
 /// `why`. Scripts read these fields: add new ones, but never rename or remove any.
@@ -26,6 +27,8 @@ struct Why {
     host: Option<String>,
     /// The treatment of the VM while its host has no lease.
     lease: &'static str,
+    /// The last time that the VM lost its host or its lease.
+    outage: Option<String>,
     others: Vec<OtherHost>,
     /// The newest last.
     events: Vec<view::Event>,
@@ -58,15 +61,17 @@ async fn find_out(name: &str, client: &mut Client) -> Result<Why, CliError> {
     let cluster = client.status(false).await?;
     let now = SystemTime::now();
     let events = client.events(std::slice::from_ref(&name), false).await?;
-    let events = events.into_iter().flatten().flat_map(|(_, events)| events);
-    let mut events: Vec<_> = events.map(|event| view::Event::new(&name, &event)).collect();
-    events.drain(..events.len().saturating_sub(EVENTS_MAX));
+    let all: Vec<_> = events.into_iter().flatten().flat_map(|(_, events)| events).collect();
+    let shown =
+        all.iter().enumerate().filter(|(place, event)| place + EVENTS_MAX >= all.len() || event.is_cause());
+    let events: Vec<_> = shown.map(|(_, event)| view::Event::new(&name, event)).collect();
     let own = vm.assigned.map(|(node, _)| node);
     let host = cluster.members.iter().find(|member| Some(member.node) == own);
     Ok(Why {
         because: because(&vm, &events),
         host: host.map(|host| host_state(&vm, &cluster, host, now)),
         lease: lease(&vm),
+        outage: outage(&all, cluster.lost_after.map_or(0, |wait| wait.as_millis())),
         others: others(&vm, &cluster),
         events,
         vm: view::Vm::from(&vm),
@@ -81,18 +86,48 @@ fn because(vm: &VmView, events: &[view::Event]) -> String {
         };
         events.iter().any(is_move)
     };
+    let mut before = events.iter().rev().skip_while(|event| !event.reason.starts_with("assigned to")).skip(1);
+    let loss = before.next().filter(|event| event.phase == "lost").map(|event| &event.reason);
     match (vm.assigned, vm.volumes_on) {
         _ if vm.wanted == Wanted::Stopped => "nobody has started it since it was stopped".into(),
         (None, Some(node)) => format!("it waits for node {}, which has its volumes", node.0),
         (None, None) => "it waits until a host can take it".into(),
         (Some((node, _)), _) if vm.phase == Phase::Lost => format!("node {} is lost", node.0),
         (Some((node, _)), Some(home)) if node == home => "its volumes are there".into(),
+        (Some(_), _) if let Some(loss) = loss => format!("it has failed over: {loss}"),
         (Some((node, _)), _) if was_moved(node.0) => "it was moved there".into(),
         (Some(_), _) if !vm.spec.scheduling.spread.is_empty() => {
             "few VMs with the same labels are near".into()
         }
         (Some(_), _) => "that host had the fewest VMs of those that could take it".into(),
     }
+}
+
+/// The times of the newest outage. The cluster records a freeze when it ends, and a silent host when it is lost.
+fn outage(events: &[Transition], lost_after_ms: u64) -> Option<String> {
+    let was_up =
+        |place: usize| place == 0 || !matches!(events[place - 1].phase, Phase::Lost | Phase::Stopped);
+    let is_outage = |place: &usize| match &events[*place] {
+        event if event.phase == Phase::Lost => was_up(*place),
+        event => event.reason.starts_with(FROZEN),
+    };
+    let place = (0..events.len()).rfind(is_outage)?;
+    let event = &events[place];
+    let time = |event: &Transition, ms_before| {
+        let since_1970 = Duration::from_millis(event.at.0.saturating_sub(ms_before));
+        humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since_1970)
+    };
+    let host = event.host.map_or("its host".into(), |node| format!("node {}", node.0));
+    if let Some(rest) = event.reason.strip_prefix(FROZEN) {
+        let seconds: f64 = rest.split_whitespace().next()?.parse().ok()?;
+        let (frozen, continued) = (time(event, (seconds * 1e3) as u64), time(event, 0));
+        return Some(format!("{host} had no lease; frozen {frozen}; continued {continued}"));
+    }
+    let again = events[place..].iter().find(|event| event.phase == Phase::Running);
+    let again =
+        again.and_then(|event| Some(format!("; running on node {} {}", event.host?.0, time(event, 0))));
+    let (silent, lost) = (time(event, lost_after_ms), time(event, 0));
+    Some(format!("{host} silent since {silent}; lost {lost}{}", again.unwrap_or_default()))
 }
 
 /// Whether a VM waits for its host if that is lost.
@@ -152,6 +187,7 @@ impl Show for Why {
         }
         self.vm.guest_lines().for_each(|(key, value)| line(key, &value));
         line("lease", self.lease);
+        self.outage.iter().for_each(|outage| line("outage", outage));
         for host in &self.others {
             line(&format!("node {}", host.node), host.lacks.as_deref().unwrap_or("could take it"));
         }
@@ -159,5 +195,30 @@ impl Show for Why {
             text += &format!("  {}", event.table(output));
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_node::ids::{NodeId, Revision};
+    use blixard_node::time::WallMs;
+
+    use super::*;
+
+    #[test]
+    fn newest_outage_has_its_times() {
+        let events = [
+            (9, Phase::Running, "was frozen for 3.0 s, because its host had no lease", 1),
+            (20, Phase::Lost, "n1 is lost", 1),
+            (21, Phase::Running, "", 2),
+        ]
+        .map(|(second, phase, reason, host)| {
+            let (at, host) = (WallMs(second * 1_000), Some(NodeId(host)));
+            Transition { revision: Revision(second), at, phase, reason: reason.into(), host }
+        });
+        let shown = |events| outage(events, 4_000).map(|text| text.replace("1970-01-01T00:00:", ""));
+        assert_eq!(shown(&events[..1]).unwrap(), "node 1 had no lease; frozen 06Z; continued 09Z");
+        assert_eq!(shown(&events).unwrap(), "node 1 silent since 16Z; lost 20Z; running on node 2 21Z");
+        assert_eq!(shown(&events[2..]), None);
     }
 }

@@ -1,6 +1,7 @@
 //! Runs a node's turn loop: collects inputs, sleeps until the node's deadline, and sends answers.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::time::Duration;
 
 use blixard_node::OpenError;
@@ -11,12 +12,11 @@ use blixard_node::request::Reply;
 use blixard_runtime::turn::TURN_INPUTS_MAX;
 use blixard_runtime::{Clock, Disk, Fatal, Hypervisor, Network, Runtime, Turn};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::{Instant, Sleep};
 
+use super::disk_thread::DeferredDisk;
 use super::events;
 use crate::mailbox::{Delivery, LOOKS_MAX, Look, Mailbox, PendingRequest};
-
-/// The pause between two looks at an unfinished disk write. Disks do not notify.
-const DISK_POLL: Duration = Duration::from_micros(200);
 
 /// The longest sleep. The runtime's timers do not count the time while suspended, but the node's
 /// clock does.
@@ -35,42 +35,47 @@ pub enum End {
 
 /// A runtime and the clients that wait for its answers.
 pub(super) struct Driver<C, N, D, H> {
-    runtime: Runtime<C, N, D, H>,
+    runtime: Runtime<C, N, DeferredDisk<D>, H>,
     mailbox: Mailbox,
     waiting: BTreeMap<Ticket, oneshot::Sender<Reply>>,
     next_ticket: u64,
-    /// The memory of the messages in the current turn, and in the next one.
-    rooms: [Vec<OwnedSemaphorePermit>; 2],
+    /// Kept between turns, because moving a timer to a later time costs far less than a new one.
+    timer: Pin<Box<Sleep>>,
+    /// The memory of the messages in the current turn.
+    rooms: Vec<OwnedSemaphorePermit>,
 }
 
-impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
-    pub(super) fn new(runtime: Runtime<C, N, D, H>, mailbox: Mailbox) -> Self {
-        Self { runtime, mailbox, waiting: BTreeMap::new(), next_ticket: 0, rooms: Default::default() }
+impl<C: Clock, N: Network, D: Disk + Send + 'static, H: Hypervisor> Driver<C, N, D, H> {
+    pub(super) fn new(runtime: Runtime<C, N, DeferredDisk<D>, H>, mailbox: Mailbox) -> Self {
+        let timer = Box::pin(tokio::time::sleep(SLEEP_MAX));
+        Self { runtime, mailbox, timer, waiting: BTreeMap::new(), next_ticket: 0, rooms: Vec::new() }
     }
 
     /// Runs until the node retires, is refused, is too old for the cluster, or its disk fails.
     pub(super) async fn run(mut self) -> Result<End, Fatal> {
+        let mut has_waited = false;
         loop {
             self.collect_inputs();
-            if !self.runtime.is_writing() {
-                self.rooms.swap(0, 1);
-            }
             let began = self.runtime.clock().now().boot;
-            match self.runtime.turn()? {
-                Turn::Idle => {
-                    if !self.wait().await {
-                        return Ok(End::Abandoned);
-                    }
+            let mut turn = self.runtime.turn()?;
+            while turn == Turn::Writing {
+                self.runtime.disk().write().await;
+                turn = self.runtime.turn()?;
+            }
+            if turn == Turn::Idle {
+                if !self.wait().await {
+                    return Ok(End::Abandoned);
                 }
-                Turn::Writing => tokio::time::sleep(DISK_POLL).await,
-                Turn::Done => {
-                    self.mailbox.metrics.turn_took(self.runtime.clock().now().boot.since(began));
-                    if let Some(end) = self.release() {
-                        return end;
-                    }
-                    // The loop may never be idle, but other tasks on this thread must run too.
-                    tokio::task::yield_now().await;
-                }
+                has_waited = true;
+                continue;
+            }
+            self.mailbox.metrics.turn_took(self.runtime.clock().now().boot.since(began));
+            if let Some(end) = self.release() {
+                return end;
+            }
+            // The loop may never be idle, but other tasks on this thread must run too.
+            if !std::mem::take(&mut has_waited) {
+                tokio::task::yield_now().await;
             }
         }
     }
@@ -82,12 +87,9 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
             let Ok(input) = self.mailbox.hypervisor.try_recv() else { break };
             self.runtime.push(input);
         }
-        // Changes count once they are on disk, so looks wait for a write.
-        if !self.runtime.is_writing() {
-            for _ in 0..LOOKS_MAX {
-                let Ok(look) = self.mailbox.looks.try_recv() else { break };
-                self.look(look);
-            }
+        for _ in 0..LOOKS_MAX {
+            let Ok(look) = self.mailbox.looks.try_recv() else { break };
+            self.look(look);
         }
         if self.mailbox.retire.try_recv().is_ok() {
             self.runtime.push(Input::ShutDown);
@@ -107,7 +109,7 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
     }
 
     fn push_message(&mut self, Delivery { message, credentials, room }: Delivery) {
-        self.rooms[1].extend(room);
+        self.rooms.extend(room);
         self.runtime.push(Input::Deliver(Box::new(message), credentials));
     }
 
@@ -129,6 +131,7 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
             Some(deadline) => Duration::from_nanos(deadline.since(now).as_nanos()).min(SLEEP_MAX),
             None => SLEEP_MAX,
         };
+        self.timer.as_mut().reset(Instant::now() + sleep);
         tokio::select! {
             biased;
             input = self.mailbox.hypervisor.recv() => match input {
@@ -146,14 +149,14 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Driver<C, N, D, H> {
             Some(look) = self.mailbox.looks.recv() => self.look(look),
             Some(members) = self.mailbox.found.recv() => self.runtime.push(Input::Discovered { members }),
             Some(()) = self.mailbox.retire.recv() => self.runtime.push(Input::ShutDown),
-            () = tokio::time::sleep(sleep) => {}
+            () = &mut self.timer => {}
         }
         true
     }
 
     /// Sends the answers of a turn and logs its events. Returns the result if the node has ended.
     fn release(&mut self) -> Option<Result<End, Fatal>> {
-        self.rooms[0].clear();
+        self.rooms.clear();
         let guests = || self.runtime.node().guests();
         if !guests().eq(self.mailbox.guests.borrow().iter()) {
             self.mailbox.guests.send_replace(guests().cloned().collect());

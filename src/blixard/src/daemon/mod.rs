@@ -7,14 +7,14 @@
 //!                            └──────────────────────────────┘
 //! ```
 //!
-//! In production, the turn loop has its own thread, because disk writes block. In a simulated
-//! runtime, it is a task.
+//! The turn loop is a task, so a request passes from its connection to the node without a change of thread.
+//! Only writes to the disk have their own thread, except in a simulated runtime.
 
 mod clock;
+mod disk_thread;
 mod driver;
 mod events;
 mod folder;
-mod measured_disk;
 pub mod store;
 
 use std::future::Future;
@@ -34,8 +34,8 @@ use crate::hypervisor::run_dir::StateDir;
 use crate::mailbox::{Mailbox, NodeHandle};
 use crate::net::Invite;
 use crate::net::{AnyError, Own, Peers, Transport};
+use disk_thread::{DeferredDisk, DiskThread};
 use driver::Driver;
-use measured_disk::MeasuredDisk;
 
 pub use clock::{HostClock, RuntimeClock};
 pub use driver::End;
@@ -58,16 +58,16 @@ pub struct Config {
     pub seed: u64,
     /// The invite with which a new node joins.
     pub invite: Option<Invite>,
-    /// Run the turn loop on its own thread. Impossible in a simulated runtime.
-    pub own_thread: bool,
+    /// Open and write the disk on its own thread. Impossible in a simulated runtime.
+    pub disk_thread: bool,
 }
 
 /// The environment of a daemon.
 pub struct Parts<C, OpenDisk, OpenHypervisor> {
     pub clock: C,
-    /// Opens the disk, on the thread of the turn loop.
+    /// Opens the disk. It may block.
     pub open_disk: OpenDisk,
-    /// Opens the hypervisor, on the thread of the turn loop. The hypervisor reports to the sink.
+    /// Opens the hypervisor. It may block. The hypervisor reports to the sink.
     pub open_hypervisor: OpenHypervisor,
     pub transport: Transport,
     /// The folder with the output of VMs, if the hypervisors store it.
@@ -145,7 +145,8 @@ where
     Beside: Future<Output = ()> + Send + 'static,
 {
     let id = config.node.id;
-    let own_thread = config.own_thread;
+    let thread = if config.disk_thread { DiskThread::start() } else { Ok(DiskThread::default()) };
+    let thread = thread.map_err(|error| DaemonError::Lost(error.to_string()))?;
     let mut rng = Rng::new(config.seed, 0);
     let Parts { clock, open_disk, open_hypervisor, transport, runs, images } = parts;
     let key = transport.key.as_ref().map(|key| key.public());
@@ -172,14 +173,15 @@ where
     let beside = tokio::spawn(beside(handle.clone(), peers.clone()));
     let serve = (transport.serve)(router, peers.clone(), stopped);
     let (sink, seed, metrics) = (handle.sink(), rng.u64(), handle.metrics().clone());
+    let writer = thread.clone();
     let open = move || {
         let disk = open_disk().map_err(Fatal::from)?;
         let disk = prepare(&config, disk, Rng::new(seed, 1))?;
-        let disk = MeasuredDisk { disk, metrics, began: None };
+        let disk = DeferredDisk::new(disk, writer, metrics);
         let hypervisor = open_hypervisor(sink).map_err(DaemonError::Hypervisor)?;
         Ok(Runtime::open(config.node, seed, clock, peers, disk, hypervisor)?)
     };
-    let mut turns = start(own_thread, open, mailbox)?;
+    let mut turns = start(thread, open, mailbox);
     let mut server = tokio::spawn(serve);
 
     let mut shutdown = std::pin::pin!(shutdown);
@@ -218,42 +220,24 @@ fn server_ended(served: Result<Result<(), AnyError>, tokio::task::JoinError>) ->
 
 /// Starts the turn loop. The receiver gets its result, or an error if it panics.
 fn start<C, D, H>(
-    own_thread: bool,
-    open: impl FnOnce() -> Result<Runtime<C, Peers, D, H>, DaemonError> + Send + 'static,
+    thread: DiskThread,
+    open: impl FnOnce() -> Result<Runtime<C, Peers, DeferredDisk<D>, H>, DaemonError> + Send + 'static,
     mailbox: Mailbox,
-) -> Result<oneshot::Receiver<Result<End, DaemonError>>, DaemonError>
+) -> oneshot::Receiver<Result<End, DaemonError>>
 where
     C: Clock + Send + 'static,
     D: Disk + Send + 'static,
     H: Hypervisor + Send + 'static,
 {
     let (done, ended) = oneshot::channel();
-    let turns = async move {
-        let ended = match open() {
+    tokio::spawn(async move {
+        let ended = match thread.run(open).await {
             Ok(runtime) => Driver::new(runtime, mailbox).run().await.map_err(DaemonError::from),
             Err(error) => Err(error),
         };
         let _ = done.send(ended);
-    };
-    if own_thread {
-        on_own_thread(turns).map_err(|error| DaemonError::Lost(error.to_string()))?;
-    } else {
-        tokio::spawn(turns);
-    }
-    Ok(ended)
-}
-
-#[cfg(not(madsim))]
-fn on_own_thread(turns: impl Future<Output = ()> + Send + 'static) -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    std::thread::Builder::new().name("turns".into()).spawn(move || runtime.block_on(turns))?;
-    Ok(())
-}
-
-#[cfg(madsim)]
-fn on_own_thread(turns: impl Future<Output = ()> + Send + 'static) -> std::io::Result<()> {
-    drop(turns);
-    Err(std::io::Error::other("a simulated daemon has no threads: set own_thread to false"))
+    });
+    ended
 }
 
 /// Writes the first state of a new cluster to an empty disk, if `config.bootstrap` is set.
@@ -264,7 +248,7 @@ fn prepare<D: Disk>(config: &Config, mut disk: D, mut rng: Rng) -> Result<D, Fat
     let cluster = ClusterId(rng.u64().max(1));
     let stored = blixard_node::bootstrap(&config.node, &config.settings, cluster, rng.u64())?;
     tracing::info!(cluster = format!("{:x}", cluster.0), "created a new cluster");
-    disk.begin(store::first_batch(stored));
+    disk.begin(stored.into());
     loop {
         match disk.poll() {
             std::task::Poll::Ready(done) => break done?,

@@ -62,7 +62,7 @@ pub fn replace(data_dir: &Path, stored: Stored) -> Result<(), DiskError> {
         _ => {}
     }
     let mut disk = RedbDisk::open_path(&draft)?;
-    disk.begin(first_batch(stored));
+    disk.begin(stored.into());
     if let Poll::Ready(written) = disk.poll() {
         written?;
     }
@@ -96,18 +96,5 @@ impl Disk for AnyDisk {
 
     fn poll(&mut self) -> Poll<Result<(), DiskError>> {
         self.disk.poll()
-    }
-}
-
-/// A batch that writes all of `stored` to an empty disk.
-pub(super) fn first_batch(stored: Stored) -> WriteBatch {
-    WriteBatch {
-        identity: stored.identity,
-        snapshot_resets_log: stored.snapshot.is_some(),
-        snapshot: stored.snapshot,
-        append: stored.entries,
-        hard_state: Some(stored.hard_state),
-        agent: Some(stored.agent),
-        ..WriteBatch::default()
     }
 }

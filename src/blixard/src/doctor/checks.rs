@@ -51,6 +51,18 @@ pub(super) fn all(data_dir: &Path) -> Vec<Check> {
             "install passt 2024_08_21 or newer (Debian 13: `apt-get install passt`), and restart the daemon",
         ),
         warning(
+            "ssh",
+            tool::find("ssh").map(|path| path.display().to_string()).ok_or("not installed".into()),
+            "`blixard ssh` and `blixard cp` do not work on this machine",
+            "install it (Debian: `apt-get install openssh-client`)",
+        ),
+        warning(
+            "gpgv",
+            version("gpgv", "--version"),
+            "this host cannot download images whose publisher signs them",
+            "install it (Debian: `apt-get install gpgv`)",
+        ),
+        warning(
             "nix",
             version("nix", "--version"),
             "this host cannot build microvm-nix VMs",

@@ -86,7 +86,7 @@ impl HostThread {
     ) -> io::Result<Self> {
         copies::remove_drafts(state.root());
         let backends: Arc<[Box<dyn Backend>]> = backends.into();
-        let prepare_pool = PreparePool::start(&backends, state.root().to_owned(), &sink)?;
+        let prepare_pool = PreparePool::start(&backends, state.clone(), &sink)?;
         let live_moves = LiveMoves::new(options.daemon, Arc::clone(&sink));
         let mut host = Self {
             live_moves,
@@ -166,6 +166,8 @@ impl HostThread {
                 self.start_vm(op, run, (&name, &spec, artifact.as_deref()), deadline, Backend::plan);
             }
             HypervisorRequest::Receive { run, name, spec, artifact, deadline } => {
+                // If the move fails, old disks of the VM are removed. If this fails, the next move says what to do.
+                let _ = self.state.used_volumes.remove(&name);
                 self.start_vm(op, run, (&name, &spec, artifact.as_deref()), deadline, Backend::plan_receiver);
             }
             HypervisorRequest::Send { run, to, epoch } => self.send_vm(op, run, to, epoch),

@@ -37,6 +37,7 @@ pub mod supervisor_protocol;
 mod systemd;
 pub mod tool;
 pub mod usage;
+mod used_volumes;
 mod volume_lock;
 pub mod volumes;
 
@@ -206,7 +207,7 @@ impl Backends {
         backends: Vec<Box<dyn Backend>>,
         options: Options,
     ) -> io::Result<Self> {
-        let state = StateDir::open(&config.state_dir)?;
+        let state = StateDir::of(&config)?;
         let secrets = SecretFiles::of(&config.secrets_dir, &config.state_dir)?;
         let wakeup = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (queue, requests) = sync_channel(QUEUE_LEN_MAX);

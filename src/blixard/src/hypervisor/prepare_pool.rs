@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
@@ -18,6 +17,7 @@ use blixard_node::spec::{VmName, VmSpec};
 
 use super::Sink;
 use super::backend::{self, Backend, Vm, prepare_error};
+use super::run_dir::StateDir;
 use super::volume_lock::{LOCKED, VolumeLock};
 use super::{copies, payload, volumes};
 
@@ -54,7 +54,7 @@ struct Shared {
     queue: Mutex<Queue>,
     changed: Condvar,
     backends: Arc<[Box<dyn Backend>]>,
-    state_dir: PathBuf,
+    state: StateDir,
     sink: Sink,
 }
 
@@ -72,12 +72,12 @@ struct Queue {
 impl PreparePool {
     pub(super) fn start(
         backends: &Arc<[Box<dyn Backend>]>,
-        state_dir: PathBuf,
+        state: StateDir,
         sink: &Sink,
     ) -> io::Result<Self> {
         let (backends, sink) = (Arc::clone(backends), Arc::clone(sink));
         let (queue, changed) = (Mutex::default(), Condvar::new());
-        let shared = Arc::new(Shared { queue, changed, backends, state_dir, sink });
+        let shared = Arc::new(Shared { queue, changed, backends, state, sink });
         for slow in [false, true].repeat(THREADS) {
             let shared = Arc::clone(&shared);
             thread::Builder::new().name("prepare".into()).spawn(move || shared.run_tasks(slow))?;
@@ -131,17 +131,30 @@ impl Shared {
     }
 
     fn lock_volumes(&self, vm: &VmName) -> Result<VolumeLock, String> {
-        let lock = VolumeLock::take(&self.state_dir, vm);
+        let lock = VolumeLock::take(self.state.root(), vm);
         lock.map_err(|error| format!("cannot lock its volumes: {error}"))?.ok_or_else(|| LOCKED.into())
     }
 
     fn keeps_volumes(&self, vm: &VmName) -> Result<bool, String> {
-        let folder = volumes::folder(&self.state_dir, vm);
+        let folder = volumes::folder(self.state.root(), vm);
         match volumes::kept(&folder) {
             Ok(kept) => Ok(kept.is_some()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(volumes::explain_error("cannot list the volumes", &folder, &error)),
         }
+    }
+
+    /// Fails if the backend would replace vanished volumes by new ones.
+    fn check_volumes_exist(&self, vm: &VmName) -> Result<(), String> {
+        let record = self.state.used_volumes.file(vm);
+        if !record.exists() || self.keeps_volumes(vm)? {
+            return Ok(());
+        }
+        Err(format!(
+            "its volumes are missing in {}: mount or import them. To start with new ones, remove the file {} on its host",
+            volumes::folder(self.state.root(), vm).display(),
+            record.display()
+        ))
     }
 
     /// Runs tasks that are slow, or those that are not.
@@ -188,18 +201,24 @@ impl Shared {
             Kind::Prepare => {
                 let backend = backend::find(&self.backends, &task.spec.hypervisor)?;
                 super::guests::check(&task.spec).map_err(prepare_error)?;
+                self.check_volumes_exist(&task.name).map_err(prepare_error)?;
                 let artifact = backend.prepare(task.vm()).map_err(prepare_error)?;
                 let schedule = payload::schedule(&task.spec.payload);
                 schedule
-                    .and_then(|schedule| copies::remember_schedule(&self.state_dir, &task.name, schedule))
+                    .and_then(|schedule| copies::remember_schedule(self.state.root(), &task.name, schedule))
                     .map_err(prepare_error)?;
                 let keeps_volumes = self.keeps_volumes(&task.name).map_err(prepare_error)?;
+                if keeps_volumes {
+                    self.state.used_volumes.add(&task.name).map_err(prepare_error)?;
+                }
                 Ok(Done::Prepared { artifact, keeps_volumes })
             }
             // An update may have changed the VM's hypervisor, so all backends remove their data.
             Kind::Purge => {
-                let purged = self.backends.iter().try_for_each(|backend| backend.purge(&task.name));
-                let purged = purged.and_then(|()| copies::purge(&self.state_dir, &task.name));
+                let purged = self.state.used_volumes.remove(&task.name).map_err(|error| error.to_string());
+                let purged =
+                    purged.and_then(|()| self.backends.iter().try_for_each(|it| it.purge(&task.name)));
+                let purged = purged.and_then(|()| copies::purge(self.state.root(), &task.name));
                 purged.map(|()| Done::Purged).map_err(|reason| HypervisorError::Uncertain { reason })
             }
         }
@@ -261,7 +280,12 @@ mod tests {
             Input::HypervisorDone { op, .. } => done.send(op.0).unwrap(),
             other => panic!("{other:?}"),
         });
-        (PreparePool::start(&backends, state_dir.into(), &sink).unwrap(), called, unblock, completed)
+        (
+            PreparePool::start(&backends, StateDir::open(state_dir).unwrap(), &sink).unwrap(),
+            called,
+            unblock,
+            completed,
+        )
     }
 
     #[test]

@@ -32,8 +32,10 @@ use blixard_node::hypervisor::Run;
 use blixard_node::spec::VmName;
 use serde::{Deserialize, Serialize};
 
+use super::Config;
 use super::guests::gateway::GatewayPlan;
 use super::supervisor_protocol::{Ended, RunKey};
+use super::used_volumes::UsedVolumes;
 
 /// Format of [`Record`]. A supervisor refuses other formats.
 pub const FORMAT: u32 = 1;
@@ -155,6 +157,7 @@ pub const TOKEN_VAR: &str = "BLIXARD_RUN_TOKEN";
 #[derive(Clone, Debug)]
 pub struct StateDir {
     root: PathBuf,
+    pub(super) used_volumes: UsedVolumes,
 }
 
 impl StateDir {
@@ -168,7 +171,12 @@ impl StateDir {
         for part in ["locks", "runs"] {
             DirBuilder::new().recursive(true).mode(0o700).create(root.join(part))?;
         }
-        Ok(Self { root })
+        Ok(Self { used_volumes: UsedVolumes::in_folder(&root), root })
+    }
+
+    /// Opens the folder of a daemon.
+    pub fn of(config: &Config) -> io::Result<Self> {
+        Ok(Self { used_volumes: UsedVolumes::in_folder(&config.data_dir), ..Self::open(&config.state_dir)? })
     }
 
     pub fn root(&self) -> &Path {

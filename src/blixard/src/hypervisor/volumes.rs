@@ -283,6 +283,12 @@ pub(super) fn prepare_disk(
             other.display()
         ));
     }
+    if disk.ephemeral && path(folder, &Disk { ephemeral: false, ..disk.clone() }).exists() {
+        return Err(format!(
+            "volume {0:?} has data, and the VM file says that it is ephemeral: remove that key, or run \"blixard volume detach VM {0}\"",
+            disk.volume
+        ));
+    }
     let path = path(folder, disk);
     if !path.exists() {
         let base = base()?;
@@ -464,6 +470,14 @@ mod tests {
         for wrong in ["", "1", "1GB", "0MiB", "-1MiB", "1.5GiB", "99999999999TiB", "2048TiB"] {
             assert_eq!(size(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn disk_with_data_does_not_become_an_empty_ephemeral_one() {
+        let (folder, disk) = (tempfile::tempdir().unwrap(), disk(Format::Raw, 512));
+        prepare(folder.path(), disk.clone()).unwrap();
+        let refused = prepare(folder.path(), Disk { ephemeral: true, ..disk }).unwrap_err();
+        assert!(refused.contains("volume detach VM data"), "{refused}");
     }
 
     #[test]

@@ -187,13 +187,17 @@ async fn identify(
         if first != [FIRST_BYTE] {
             return Ok(Identified::Requests(Connection::new(stream, Caller::Network { key: None })));
         }
-        let (stream, key) = match tls.accept_any(stream).await? {
+        let (mut stream, key) = match tls.accept_any(stream).await? {
             (stream, Greeted::Key(key)) => (stream, key),
             (stream, Greeted::Browser(browsers)) => {
                 let visit = Visit::new(stream, peers.metrics().connected("other"));
                 return Ok(Identified::Browser(visit, browsers.clone()));
             }
         };
+        if let (TlsStream::Server(stream), Some(_)) = (&mut stream, peers.member_with(key)) {
+            // Copies of images and volumes take fewer writes.
+            stream.get_mut().1.set_buffer_limit(Some(256 << 10));
+        }
         if stream.get_ref().1.alpn_protocol() == Some(vm_stream::PROTOCOL) {
             let is_member = peers.member_with(key).is_some();
             let refused = || io::Error::other("only members send VMs");

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use blixard_node::access::UserRole;
@@ -33,6 +34,7 @@ pub struct Origin {
     caller: Caller,
     ended: Arc<Notify>,
     streams: Arc<Semaphore>,
+    has_joined: Arc<AtomicBool>,
 }
 
 impl Origin {
@@ -43,6 +45,11 @@ impl Origin {
     /// Counts a stream with messages until the result is dropped. None if there are too many.
     pub(crate) fn open_stream(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.streams).try_acquire_owned().ok()
+    }
+
+    /// Notes that the caller has become a member. Its connection then takes no room from other callers.
+    pub(crate) fn joined(&self) {
+        self.has_joined.store(true, Ordering::Relaxed);
     }
 
     /// Ends the connection with all its requests.
@@ -81,7 +88,12 @@ impl Connection {
         Self {
             stream: Box::pin(stream),
             ended: Box::pin(Arc::clone(&ended).notified_owned()),
-            origin: Origin { caller, ended, streams: Arc::new(Semaphore::new(STREAMS_MAX)) },
+            origin: Origin {
+                caller,
+                ended,
+                streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+                has_joined: Arc::default(),
+            },
             closed: None,
             open: None,
         }
@@ -116,6 +128,9 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.origin.has_joined.load(Ordering::Relaxed) {
+            self.closed = None;
+        }
         let makes_room = self.closed.as_mut().is_some_and(|closed| Pin::new(closed).poll(cx).is_ready());
         if makes_room || self.ended.as_mut().poll(cx).is_ready() {
             // The server takes it for the end of the caller's data, and closes the connection.
@@ -149,5 +164,23 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream.as_mut().poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, repeat, sink};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_of_a_node_that_has_joined_takes_no_room_from_others() {
+        let (place, closed) = oneshot::channel();
+        let stream = tokio::io::join(repeat(1), sink());
+        let mut connection = Connection::new(stream, Caller::Network { key: None }).until(closed);
+        for has_joined in [false, true] {
+            assert_eq!((connection.read_u8().await.unwrap(), place.is_closed()), (1, has_joined));
+            connection.connect_info().joined();
+        }
     }
 }

@@ -27,8 +27,9 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// How long connecting may take.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// The length of the queue between [`pump`] and the connection.
-const FRAMES_MAX: usize = 16;
+/// The length of the queue between [`pump`] and the connection. The connection sends all that is in it together, so
+/// it has room for the messages of a whole turn.
+const FRAMES_MAX: usize = blixard_runtime::TURN_INPUTS_MAX;
 
 /// The introduction of a node that opens a stream.
 #[derive(Clone, Debug)]

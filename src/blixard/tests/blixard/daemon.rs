@@ -79,7 +79,7 @@ impl Member {
             invite: invite(id, through.map(|peer| &*peer.address)).await,
             // Always new, because the seed determines the incarnation of the node.
             seed: SEEDS.fetch_add(1, Ordering::Relaxed),
-            own_thread: id.is_multiple_of(2),
+            disk_thread: id.is_multiple_of(2),
         };
         let parts = Parts {
             clock: HostClock,

@@ -169,6 +169,45 @@ async fn refused_move_does_not_stop_the_vm() {
     nodes.run(&["vm", "stop", "db"]);
 }
 
+#[tokio::test]
+async fn drain_of_the_only_voter_takes_the_volumes_of_a_stopped_vm_along() {
+    let nodes = Nodes::two().await;
+    let disk = nodes.vm_with_disk("db", MIB).await;
+    nodes.run(&["cluster", "cordon", "2"]);
+    let stays = nodes.try_run(&["host", "drain", "1"]).unwrap_err();
+    assert!(stays.contains("db  node 2 cordoned"), "{stays}");
+    // Room that appears before the deadline is used.
+    let mut drain = nodes.begin(&["host", "drain", "1", "--deadline", "1h"]);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    nodes.run(&["cluster", "uncordon", "2"]);
+    assert!(drain.wait().unwrap().success());
+    assert!(same(&disk, &nodes.volumes(2, "db").join("data.raw")));
+    assert!(nodes.run(&["vm", "start", "db"]).starts_with("db: running on node 2"));
+    nodes.run(&["vm", "stop", "db"]);
+}
+
+#[tokio::test]
+async fn vm_does_not_start_after_its_volumes_have_vanished() {
+    let nodes = Nodes::two().await;
+    nodes.vm_with_disk("db", MIB).await;
+    let runs = || ["start", "stop"].map(|command| nodes.run(&["vm", command, "db"]));
+    let is_refused = || {
+        let refused = nodes.try_run(&["vm", "start", "db"]).unwrap_err();
+        assert!(refused.contains("its volumes are missing"), "{refused}");
+        nodes.run(&["vm", "stop", "db"]);
+    };
+    let (folder, unmounted) = (nodes.volumes(1, "db"), nodes.path("unmounted"));
+    runs();
+    fs::rename(&folder, &unmounted).unwrap();
+    is_refused();
+    fs::rename(&unmounted, &folder).unwrap();
+    runs();
+    fs::remove_file(folder.join("data.raw")).unwrap();
+    is_refused();
+    fs::remove_file(nodes.path("data-1/used-volumes/db")).unwrap();
+    runs();
+}
+
 /// Somebody else has moved the VM to the same host before, and it has run there.
 #[tokio::test]
 async fn late_copy_does_not_replace_the_volumes_that_the_vm_uses() {

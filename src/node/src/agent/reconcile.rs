@@ -68,9 +68,9 @@ fn takes_place(local: &LocalVm, now: Time) -> bool {
 impl Agent {
     pub(super) fn reconcile(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
-        self.vms.values_mut().for_each(|local| local.give_up_move(now));
-        // A VM may have to wait for something else as well. A timer in the past would keep the node busy.
         for local in self.vms.values_mut() {
+            local.give_up_move(now);
+            // A VM may have to wait for something else as well. A timer in the past would keep the node busy.
             local.retry_at.take_if(|at| *at <= now);
         }
         let is_free = !self.vms.values().any(|local| takes_place(local, now));

@@ -8,7 +8,7 @@ use super::stored::{FIRST_VERSION, record};
 use super::wire::*;
 use crate::level::Level;
 
-/// The content of a store. It is written again with each batch.
+/// The content of a store, without its journal. It is written again with each commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct StoreHead {
     /// How many batches were written.

@@ -43,12 +43,12 @@ pub use raft::{CONF_CHANGE_LEN_MAX, decode_conf_change, encode_conf_change};
 pub(crate) use reply::vm_view_len;
 pub(crate) use spec::{decode_secrets, encode_secrets};
 pub(crate) use state::StateEncoder;
-pub use state::{STATE_LEN_MAX, decode_state, encode_state};
+pub use state::{STATE_LEN_MAX, decode_state, encode_state, level_of};
 pub(crate) use state_decoder::StateDecoder;
 pub use stored::{
-    STORED_VERSION, SnapshotPiece, decode_agent, decode_entry, decode_hard_state, decode_identity,
-    decode_snapshot, decode_snapshot_piece, encode_agent, encode_entry, encode_hard_state, encode_identity,
-    encode_snapshot, encode_snapshot_piece,
+    STORED_VERSION, SnapshotPiece, decode_agent, decode_batch, decode_entry, decode_hard_state,
+    decode_identity, decode_snapshot, decode_snapshot_piece, encode_agent, encode_batch, encode_entry,
+    encode_hard_state, encode_identity, encode_snapshot, encode_snapshot_piece,
 };
 
 /// Why bytes were not understood. Nothing is ever half decoded.

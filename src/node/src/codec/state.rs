@@ -38,7 +38,7 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, CodecError> {
 
 /// The level of an encoded state, without decoding the rest. It is the first one if the bytes are
 /// no state.
-pub(crate) fn level_of(state: &[u8]) -> Level {
+pub fn level_of(state: &[u8]) -> Level {
     let source = Source::trusted(None);
     let level = read_message("State", state, &source, |input| level::read(input.at(9, "State.level")));
     level.unwrap_or(Level::FIRST)

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use super::state::level_of;
 use super::wire::*;
 use crate::level::Level;
-use crate::stored::{AgentRecord, EntryKind, HardState, Identity, LogEntry, Membership, Snapshot};
+use crate::stored::{
+    AgentRecord, EntryKind, HardState, Identity, LogEntry, Membership, Snapshot, WriteBatch,
+};
 
 /// The newest version of records that is read here. A snapshot's version is the feature level of
 /// its state, so that older versions refuse what they would misread. Every other record is written
@@ -42,6 +44,8 @@ message!(Snapshot { 1 index, 2 term, 3 membership, 4 data });
 message!(Membership { 1 voters, 2 voters_outgoing, 3 learners, 4 learners_next });
 message!(AgentRecord { 1 assignments_revision, 2 members, 3 must_end_runs, 4 left as fixed });
 message!(SnapshotPiece { 1 number, 2 data });
+// Snapshots and their parts have records of their own.
+message!(WriteBatch { 1 identity, 2 append, 3 hard_state, 4 agent } ..Self::default());
 
 /// Declares the functions for a kind of record, with the version that a record is written as.
 macro_rules! record {
@@ -70,6 +74,7 @@ record!(encode_identity, decode_identity, Identity, "identity", |_| FIRST_VERSIO
 record!(encode_hard_state, decode_hard_state, HardState, "hard state", |_| FIRST_VERSION);
 record!(encode_entry, decode_entry, LogEntry, "log entry", |_| FIRST_VERSION);
 record!(encode_agent, decode_agent, AgentRecord, "agent record", |_| FIRST_VERSION);
+record!(encode_batch, decode_batch, WriteBatch, "batch without a snapshot", |_| FIRST_VERSION);
 record!(encode_snapshot_piece, decode_snapshot_piece, SnapshotPiece, "snapshot piece", |_| FIRST_VERSION);
 record!(encode_snapshot, decode_snapshot, Snapshot, "snapshot", |snapshot| {
     // Data that is not a state, as in tests, is written as the first version.

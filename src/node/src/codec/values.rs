@@ -42,7 +42,7 @@ impl Value for Secret {
 
 impl Value for Sealed {
     fn put(&self, out: &mut Output) {
-        out.delimited(|out| out.bytes(&self.0));
+        out.with_len(&self.0);
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {
@@ -60,7 +60,7 @@ impl Value for Sealed {
 
 impl Value for Key {
     fn put(&self, out: &mut Output) {
-        out.delimited(|out| out.bytes(&self.0));
+        out.with_len(&self.0);
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {
@@ -71,7 +71,7 @@ impl Value for Key {
 
 impl Value for PersonName {
     fn put(&self, out: &mut Output) {
-        out.delimited(|out| out.bytes(self.as_str().as_bytes()));
+        out.with_len(self.as_str().as_bytes());
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {
@@ -82,11 +82,11 @@ impl Value for PersonName {
 
 impl Value for VmName {
     fn put(&self, out: &mut Output) {
-        out.delimited(|out| out.bytes(self.as_str().as_bytes()));
+        out.with_len(self.as_str().as_bytes());
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {
-        let name = Self::new(String::get(input)?);
+        let name = Self::new(input.text()?);
         name.map_err(|error| CodecError::malformed(input.what, error.to_string()).into())
     }
 }

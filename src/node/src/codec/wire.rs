@@ -123,12 +123,37 @@ impl Output {
     }
 
     pub(super) fn delimited(&mut self, content: impl Fn(&mut Self)) {
-        let len = len(&content);
-        self.varint(len as u64);
-        match self.written {
-            Some(_) => content(self),
-            None => self.len += len,
+        // Most lengths take one byte. Counting first would visit a nested message once for each level.
+        self.bytes(&[0]);
+        let start = self.position();
+        content(self);
+        let len = self.position() - start;
+        match &mut self.written {
+            Some(written) if len < 0x80 => written[start - 1] = len as u8,
+            None if len < 0x80 => {}
+            _ => self.insert_long_len(start, len),
         }
+    }
+
+    fn position(&self) -> usize {
+        self.written.as_ref().map_or(self.len, Vec::len)
+    }
+
+    /// Puts the length in front of the content that begins at `start`, where only one byte is free.
+    fn insert_long_len(&mut self, start: usize, len: usize) {
+        self.varint(len as u64 >> 7);
+        if let Some(written) = &mut self.written {
+            let added = written.len() - start - len;
+            written[start - 1] = len as u8 | 0x80;
+            written[start..].rotate_right(added);
+        }
+    }
+
+    /// Writes bytes after their length.
+    #[inline]
+    pub(super) fn with_len(&mut self, bytes: &[u8]) {
+        self.varint(bytes.len() as u64);
+        self.bytes(bytes);
     }
 
     /// Writes field `tag`, even if its value is the default.
@@ -231,6 +256,11 @@ impl<'a> Input<'a> {
         let len = if self.wire_type == DELIMITED { varint(&mut self.rest) } else { None };
         let bytes = len.and_then(|len| self.rest.split_off(..usize::try_from(len).ok()?));
         self.value(bytes)
+    }
+
+    pub(super) fn text(&mut self) -> Decoded<&'a str> {
+        let text = str::from_utf8(self.delimited()?);
+        text.map_err(|error| CodecError::malformed(self.what, error.to_string()).into())
     }
 
     fn fixed(&mut self, wire_type: u32) -> Decoded<u64> {
@@ -377,7 +407,7 @@ impl<T: MessageFields> Value for T {
 
 impl Value for Bytes {
     fn put(&self, out: &mut Output) {
-        out.delimited(|out| out.bytes(self));
+        out.with_len(self);
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {
@@ -396,12 +426,11 @@ impl Value for Bytes {
 
 impl Value for String {
     fn put(&self, out: &mut Output) {
-        out.delimited(|out| out.bytes(self.as_bytes()));
+        out.with_len(self.as_bytes());
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {
-        let text = str::from_utf8(input.delimited()?);
-        text.map(Self::from).map_err(|error| CodecError::malformed(input.what, error.to_string()).into())
+        input.text().map(Self::from)
     }
 
     fn absent(_: &'static str) -> Decoded<Self> {

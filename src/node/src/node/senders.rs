@@ -60,8 +60,8 @@ impl Node {
                 || self.controller.membership().contains(node)
         };
         node == self.id()
-            || self.agent.members().iter().any(|member| member.node == node)
             || (is_replicated() && !self.is_served_as_worker())
+            || self.agent.members().iter().any(|member| member.node == node)
     }
 
     /// Whether a leader serves the agent, and none updates the replica. A former voter keeps its replica for ever, with

@@ -38,6 +38,11 @@ impl VmSpec {
             ("secrets", self.secrets != new.secrets),
             ("network", self.private_network != new.private_network),
             ("the balloon device", self.balloon_mib.is_some() != new.balloon_mib.is_some()),
+            // A wrong check would end all VMs of the group at once, unless they take turns.
+            (
+                "the health check of a group",
+                new.group().is_some() && new.health.is_some() && self.health != new.health,
+            ),
             // Its run has no deadline, and a deadline never moves to an earlier time.
             ("failover and on_isolation", is_pinned(self) && !is_pinned(new)),
         ];

@@ -22,7 +22,7 @@ pub const MOVING: &str = "moving to";
 /// The same after a move that has failed. The VM runs where it was.
 pub const NOT_MOVED: &str = "it did not move";
 /// The same after a move that has succeeded.
-const MOVED: &str = "moved from";
+pub const MOVED: &str = "moved from";
 
 /// Whether this reason says how a move has ended.
 pub(super) fn is_result(reason: &str) -> bool {

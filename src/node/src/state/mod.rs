@@ -18,6 +18,7 @@ mod rollouts;
 mod room;
 pub mod scheduler;
 pub mod sessions;
+mod transitions;
 mod updates;
 mod volumes;
 
@@ -313,14 +314,14 @@ impl State {
         let priority = vm.spec.scheduling.priority;
         self.unplaced.remove(&(Reverse(priority), vm.name.clone()));
         for node in &vm.purging {
-            self.with_host(*node, |host| drop(host.purging.remove(&vm.id)));
+            self.with_load(*node, |host| drop(host.purging.remove(&vm.id)));
         }
         if let Some((node, _)) = vm.receiver {
             self.moving.remove(&vm.name);
-            self.with_host(node, |host| host.release(vm));
+            self.with_load(node, |host| host.release(vm));
         }
         if let Some((node, _)) = vm.assigned {
-            self.with_host(node, |host| host.release(vm));
+            self.with_load(node, |host| host.release(vm));
             self.groups.remove(&vm.spec, node);
             if let Some(count) = self.priorities.get_mut(&priority) {
                 *count -= 1;
@@ -343,15 +344,15 @@ impl State {
         self.specs_bytes += vm.spec_bytes();
         if let Some((node, _)) = vm.receiver {
             self.moving.insert(vm.name.clone());
-            self.with_host(node, |host| host.receive(&vm));
+            self.with_load(node, |host| host.receive(&vm));
         }
         if let Some((node, _)) = vm.assigned {
-            self.with_host(node, |host| host.take(&vm));
+            self.with_load(node, |host| host.take(&vm));
             self.groups.add(&vm.spec, node);
             *self.priorities.entry(vm.spec.scheduling.priority).or_default() += 1;
         }
         for node in &vm.purging {
-            self.with_host(*node, |host| drop(host.purging.insert(vm.id, vm.name.clone())));
+            self.with_load(*node, |host| drop(host.purging.insert(vm.id, vm.name.clone())));
         }
         if self.is_unplaced(&vm) {
             self.unplaced.insert((Reverse(vm.spec.scheduling.priority), vm.name.clone()));
@@ -367,6 +368,15 @@ impl State {
             Some((node, _)) => vm.may_move() && self.hosts.get(&node).is_none_or(|host| host.lost),
         };
         is_free && vm.wanted == Wanted::Running && !vm.deleting && !vm.has_ended()
+    }
+
+    /// Changes derived fields of a host, which are not a part of its hash.
+    fn with_load(&mut self, node: NodeId, change: impl FnOnce(&mut Host)) {
+        if let Some(host) = self.hosts.get_mut(&node) {
+            self.ranking.remove(node, host);
+            change(host);
+            self.ranking.add(node, host);
+        }
     }
 
     fn with_host(&mut self, node: NodeId, change: impl FnOnce(&mut Host)) {

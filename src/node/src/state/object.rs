@@ -512,45 +512,6 @@ impl Vm {
         }
     }
 
-    /// Sets the phase and records the change, unless it repeats the last one.
-    pub(super) fn set_phase(&mut self, phase: Phase, reason: impl Into<String>, now: Stamp) {
-        self.phase = phase;
-        self.health.take_if(|_| phase != Phase::Running);
-        self.reason = reason.into();
-        self.since = now.at;
-        let host = self.assigned.map(|(node, _)| node);
-        let is_same =
-            |last: &Transition| (last.phase, &last.reason, last.host) == (phase, &self.reason, host);
-        if self.transitions.back().is_some_and(is_same) {
-            return;
-        }
-        if self.transitions.len() >= Self::TRANSITIONS_MAX {
-            self.forget_transition(now.level);
-        }
-        let Stamp { revision, at, level } = now;
-        self.transitions.push_back(Transition { revision, at, phase, reason: self.reason.clone(), host });
-        let mut bytes: usize = self.transitions.iter().map(|transition| transition.reason.len()).sum();
-        while level >= Level::STATE_LIMITS
-            && bytes > Self::TRANSITIONS_BYTES_MAX
-            && self.transitions.len() > 1
-            && let Some(oldest) = self.transitions.pop_front()
-        {
-            bytes -= oldest.reason.len();
-        }
-    }
-
-    /// Removes the oldest phase change. Those of a VM that is restarted again and again do not push out why it
-    /// left its earlier host.
-    fn forget_transition(&mut self, level: Level) {
-        let is_routine = |change: &Transition| {
-            matches!(change.phase, Phase::Preparing | Phase::Starting | Phase::Running | Phase::Failed)
-        };
-        let routine = self.transitions.iter().filter(|change| is_routine(change)).count();
-        let has_many = level >= Level::SCHEDULING && routine > Self::TRANSITIONS_MAX / 2;
-        let oldest = self.transitions.iter().position(|change| !has_many || is_routine(change));
-        oldest.and_then(|place| self.transitions.remove(place));
-    }
-
     pub(super) fn rehash(&mut self) {
         let wanted =
             (self.generation, self.wanted == Wanted::Running, self.deleting, self.assigned, self.epoch);

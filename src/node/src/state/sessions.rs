@@ -39,8 +39,8 @@ pub struct Session {
     pub answers: Vec<StoredAnswer>,
 }
 
-impl Session {
-    /// The size of the answers, in bytes. All replicas must agree on it, so a change needs a new
+impl StoredAnswer {
+    /// The size of the answer, in bytes. All replicas must agree on it, so a change needs a new
     /// feature level.
     fn size(&self) -> u64 {
         const ANSWER: usize = 64;
@@ -51,8 +51,22 @@ impl Session {
             RequestError::BelowLevel { what, held_back_by, .. } => what.len() + held_back_by.len() * 8,
             _ => 0,
         };
-        let size = |remembered: &StoredAnswer| ANSWER + remembered.answer.as_ref().err().map_or(0, texts);
-        self.answers.iter().map(size).sum::<usize>() as u64
+        (ANSWER + self.answer.as_ref().err().map_or(0, texts)) as u64
+    }
+
+    fn hash(&self, client: ClientId) -> u64 {
+        hash_of(&(client, self.sequence, self.fingerprint, &self.answer))
+    }
+}
+
+impl Session {
+    fn size(&self) -> u64 {
+        self.answers.iter().map(StoredAnswer::size).sum()
+    }
+
+    /// The hash of everything but the answers.
+    fn head_hash(&self, client: ClientId) -> u64 {
+        hash_of(&(client, self.last_used, self.forgotten_below))
     }
 }
 
@@ -163,15 +177,25 @@ impl Sessions {
         answer: Answer,
         (settings, bytes_max): (&Settings, u64),
     ) {
-        let mut session = self.remove(id.client).unwrap_or_default();
+        // Only what changes is hashed again.
+        let session = self.by_client.entry(id.client).and_modify(|session| {
+            self.by_use.remove(&session.last_used);
+            self.hash = self.hash.wrapping_sub(session.head_hash(id.client));
+        });
+        let (session, new) =
+            (session.or_default(), StoredAnswer { sequence: id.sequence, fingerprint, answer });
+        (self.hash, self.bytes) = (self.hash.wrapping_add(new.hash(id.client)), self.bytes + new.size());
         session.last_used = revision;
         let at = session.answers.partition_point(|other| other.sequence < id.sequence);
-        session.answers.insert(at, StoredAnswer { sequence: id.sequence, fingerprint, answer });
+        session.answers.insert(at, new);
         if session.answers.len() as u64 > settings.answers_max {
             let forgotten = session.answers.remove(0);
             session.forgotten_below = forgotten.sequence + 1;
+            self.hash = self.hash.wrapping_sub(forgotten.hash(id.client));
+            self.bytes -= forgotten.size();
         }
-        self.insert(id.client, session);
+        self.hash = self.hash.wrapping_add(session.head_hash(id.client));
+        self.by_use.insert(session.last_used, id.client);
         while self.by_client.len() as u64 > settings.sessions_max
             || (self.bytes > bytes_max && self.by_client.len() > 1)
         {
@@ -190,11 +214,11 @@ impl Sessions {
 }
 
 fn session_hash(client: ClientId, session: &Session) -> u64 {
-    let answer_hash = |remembered: &StoredAnswer| {
-        hash_of(&(client, remembered.sequence, remembered.fingerprint, &remembered.answer))
-    };
-    let head_hash = hash_of(&(client, session.last_used, session.forgotten_below));
-    session.answers.iter().map(answer_hash).fold(head_hash, u64::wrapping_add)
+    session
+        .answers
+        .iter()
+        .map(|answer| answer.hash(client))
+        .fold(session.head_hash(client), u64::wrapping_add)
 }
 
 #[cfg(test)]

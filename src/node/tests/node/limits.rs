@@ -61,7 +61,7 @@ fn history_of_a_vm_has_a_limit_in_bytes() {
         state.report(1, VmReport { reason, ..state.report_of("web", Phase::Failed) });
     }
     let reasons: Vec<_> = state.vm("web").transitions.iter().map(|change| &change.reason[..1]).collect();
-    assert_eq!(reasons, ["8", "9"]);
+    assert_eq!(reasons, ["a", "8", "9"], "the assignment is short, and stays");
 }
 
 /// A single message has to contain all specs of a host.

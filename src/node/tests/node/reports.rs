@@ -276,6 +276,24 @@ fn crash_loop_does_not_push_out_why_the_vm_moved() {
 }
 
 #[test]
+fn long_reasons_do_not_push_out_a_move_or_a_freeze() {
+    let mut state = three_hosts();
+    state.run("web", spec(), 1);
+    state.mark_lost(1);
+    state.assign(state.placement("web", 2));
+    let reason = "was frozen for 2.0 s".to_owned();
+    state.report(2, VmReport { reason, ..state.report_of("web", Phase::Running) });
+    for (number, width) in (0..60).map(|number| (number, if number < 30 { 2 } else { 1_000 })) {
+        let reason = format!("{number:0width$}");
+        state.report_phase(2, "web", Phase::Pending);
+        state.report(2, VmReport { reason, ..state.report_of("web", Phase::Failed) });
+    }
+    let kept: Vec<_> = state.vm("web").transitions.iter().map(|change| change.reason.as_str()).collect();
+    assert_eq!(kept[1..4], ["n1 is lost", "assigned to n2", "was frozen for 2.0 s"]);
+    assert!(kept.last().unwrap().ends_with("59"), "{kept:?}");
+}
+
+#[test]
 fn vm_moves_from_a_lost_host_unless_its_policy_or_volume_prevents_it() {
     let waiting = VmSpec { failover: FailoverPolicy::Wait, ..spec() };
     for (spec, moves) in [(spec(), true), (waiting, false), (with_volume(), false)] {

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use redb::StorageBackend;
@@ -56,13 +56,15 @@ impl StoreFile for FileBackend {
 #[derive(Clone, Debug)]
 pub struct FileHome {
     path: PathBuf,
+    /// The user and the group of the store, if this process has opened it.
+    owner: Option<(u32, u32)>,
 }
 
 impl FileHome {
     /// The folder of the store in the file `path`. The folder must exist.
     #[must_use]
     pub fn new(path: &Path) -> Self {
-        Self { path: path.into() }
+        Self { path: path.into(), owner: None }
     }
 
     fn temporary(&self) -> PathBuf {
@@ -85,9 +87,11 @@ impl FileHome {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !create => return Ok(None),
             Err(error) => return Err(from_io(&self.path(), &error)),
         };
+        // Another process may have renamed or replaced the file between the opening and the locking.
+        let inode = |file: io::Result<fs::Metadata>| file.ok().map(|file| file.ino());
         match file.try_lock() {
-            Ok(()) => Ok(Some(FileBackend(file))),
-            Err(TryLockError::WouldBlock) => Err(DiskError::InUse { path: self.path() }),
+            Ok(()) if inode(fs::metadata(path)) == inode(file.metadata()) => Ok(Some(FileBackend(file))),
+            Ok(()) | Err(TryLockError::WouldBlock) => Err(DiskError::InUse { path: self.path() }),
             Err(TryLockError::Error(error)) => Err(from_io(&self.path(), &error)),
         }
     }
@@ -101,7 +105,10 @@ impl Home for FileHome {
     }
 
     fn open(&mut self) -> Result<Option<FileBackend>, DiskError> {
-        self.open_locked(&self.path, false)
+        let file = self.open_locked(&self.path, false)?;
+        self.owner =
+            file.as_ref().and_then(|file| file.0.metadata().ok()).map(|file| (file.uid(), file.gid()));
+        Ok(file)
     }
 
     fn create_temporary(&mut self) -> Result<FileBackend, DiskError> {
@@ -109,12 +116,13 @@ impl Home for FileHome {
         let in_use = || DiskError::InUse { path: self.path() };
         let file = self.open_locked(&temporary, true)?.ok_or_else(in_use)?;
         let failed = |error: io::Error| from_io(&self.path(), &error);
-        // Another process may have published this file between the opening and the locking. Then
-        // the file is a store in use.
-        let named = fs::metadata(&temporary).map(|named| named.ino());
-        let opened = file.0.metadata().map_err(failed)?.ino();
-        if named.ok() != Some(opened) || fs::exists(&self.path).map_err(failed)? {
-            return Err(in_use());
+        match self.owner {
+            // Root may work on the data of the daemon's user.
+            Some((user, group)) if file.0.metadata().map_err(failed)?.uid() == 0 => {
+                fchown(&file.0, Some(user), Some(group)).map_err(failed)?;
+            }
+            None if fs::exists(&self.path).map_err(failed)? => return Err(in_use()),
+            _ => {}
         }
         file.0.set_len(0).map_err(failed)?;
         Ok(file)

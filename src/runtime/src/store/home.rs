@@ -28,6 +28,12 @@ pub trait Home {
     /// The store's path, for error messages.
     fn path(&self) -> String;
 
+    /// The length of a new store's journal, a multiple of 4,096. With 0, stores have the format of versions
+    /// without a journal.
+    fn journal_len(&self) -> u64 {
+        super::JOURNAL_LEN
+    }
+
     /// Opens the store's file and locks it. Returns `None` if there is no such file.
     ///
     /// # Errors
@@ -42,7 +48,7 @@ pub trait Home {
     fn create_temporary(&mut self) -> Result<Self::File, DiskError>;
 
     /// Renames the temporary file to the store's name, and makes the new name durable. The file's
-    /// content is synced, and the file stays open.
+    /// content is synced, and the file stays open. It replaces the file that [`Home::open`] has returned.
     ///
     /// # Errors
     /// When the file cannot be renamed, or the folder cannot be synced.

@@ -55,11 +55,10 @@ pub(super) struct Ahead {
 /// Writes `batch` and a new head. Returns the head.
 pub(super) fn write(
     txn: &WriteTransaction,
-    head: &StoreHead,
+    mut head: StoreHead,
     ahead: &mut Ahead,
     batch: &WriteBatch,
 ) -> Result<StoreHead, StoreError> {
-    let mut head = StoreHead { sequence: head.sequence + 1, ..*head };
     if batch.snapshot.is_some() || !batch.append.is_empty() {
         write_log(txn, &mut head, batch)?;
     }

@@ -165,6 +165,9 @@ pub(super) fn storage(scenario: &mut Scenario, rng: &mut Rng) {
     if rng.ratio(1, 2) {
         // Snapshots are written in many turns.
         (cluster.snapshot_part_bytes, cluster.chunk_bytes) = (rng.between(64, 512), rng.between(64, 512));
+    } else {
+        // Records of the journal have several sectors, so a power loss can tear them.
+        scenario.workload.payload_bytes_max = 4_000;
     }
     set_election(scenario, 20, 5);
     scenario.run.duration = Duration::from_secs(30);

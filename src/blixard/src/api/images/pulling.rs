@@ -71,7 +71,8 @@ impl Job<'_> {
         match self.copy_here(reference) {
             Err(ImageError::NotFound(_)) => self.download(reference),
             Err(error @ (ImageError::Transfer(_) | ImageError::Unverified(_))) if reference.pin.is_some() => {
-                self.download(reference).map_err(|_| error)
+                let both = |second| ImageError::Transfer(format!("{error}; its source failed too: {second}"));
+                self.download(reference).map_err(both)
             }
             copied => copied,
         }

@@ -81,6 +81,7 @@ async fn dial(server: String) -> io::Result<TokioIo<Box<dyn Stream>>> {
         return Ok(TokioIo::new(Box::new(stream)));
     }
     let direct = TcpStream::connect(&server).await?;
+    direct.set_nodelay(true)?;
     // The daemon may have started in between.
     if let Some(stream) = dial_socket(&server).await? {
         return Ok(TokioIo::new(Box::new(stream)));

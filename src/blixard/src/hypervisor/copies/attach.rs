@@ -42,6 +42,7 @@ impl Copies {
         if is_taken {
             return Err(taken());
         }
+        self.state.used_volumes.remove(from).map_err(CopyError::at(&path))?;
         match renameat_with(CWD, &path, CWD, folder.join(&file), RenameFlags::NOREPLACE) {
             Err(Errno::EXIST) => return Err(taken()),
             moved => moved.map_err(io::Error::from).map_err(CopyError::at(&path))?,

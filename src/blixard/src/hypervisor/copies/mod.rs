@@ -354,6 +354,7 @@ impl Copies {
     pub fn delete_volumes(&self, vm: &VmName) -> Result<(), CopyError> {
         let _lock = self.lock_stopped(vm)?;
         let volumes = self.volumes();
+        self.state.used_volumes.remove(vm).map_err(CopyError::at(&volumes))?;
         let all = [&volumes, &volumes.join(SNAPSHOTS), &volumes.join(fetch::FOLDER)];
         all.into_iter().try_for_each(|parent| {
             let folder = parent.join(vm.as_str());

@@ -79,8 +79,8 @@ impl<'a> Receiver<'a> {
             self.draft.write(&part.file, offset, &block.data)?;
         }
         if part.next - part.flushed >= FLUSH_LEN {
-            let _ =
-                fadvise(&part.file, part.flushed, NonZero::new(part.next - part.flushed), Advice::DontNeed);
+            // Begins to write the new pages, and frees those that are written.
+            let _ = fadvise(&part.file, 0, NonZero::new(part.next), Advice::DontNeed);
             part.flushed = part.next;
         }
         (self.draft.watch)("copying", self.received(), self.manifest.bytes())

@@ -100,10 +100,14 @@ impl DiskServer {
     }
 
     fn connect(&self) -> Result<QemuMonitor, String> {
-        let until = Instant::now() + CONNECT_MAX;
+        let (until, mut was_silent) = (Instant::now() + CONNECT_MAX, false);
         loop {
             match QemuMonitor::at(&self.monitor) {
                 Ok(monitor) => return Ok(monitor),
+                // A server that is starting may accept a connection and not answer on it.
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && !was_silent => {
+                    was_silent = true
+                }
                 Err(_) if Instant::now() < until => sleep(RETRY),
                 Err(error) => {
                     let monitor = self.monitor.display();

@@ -109,6 +109,10 @@ fn rebalance_moves_vms_to_the_healthy_host_with_the_fewest() {
     for member in &mut status.members {
         member.capacity = Some(v1::Resources { vcpus: 8, memory_mib: 1_024 });
     }
+    cli.state(|state| state.statuses = [status.clone()].into());
+    cli.run("host rebalance");
+    cli.state(|state| assert!(state.moves.is_empty(), "no host has the hypervisor: {:?}", state.moves));
+    status.members[0].labels.insert("hypervisor.process".into(), "true".into());
     cli.state(|state| state.statuses = [status].into());
     cli.run("host rebalance --dry-run");
     cli.state(|state| assert!(state.moves.is_empty(), "{:?}", state.moves));

@@ -191,7 +191,7 @@ impl Member {
             settings: Settings::default(),
             invite: invite(id, peer.map(|peer| &*peer.address)).await,
             seed: SEEDS.fetch_add(1, Ordering::Relaxed),
-            own_thread: true,
+            disk_thread: true,
         };
         let guests = Guests {
             state: StateDir::open(folder.path()).unwrap(),

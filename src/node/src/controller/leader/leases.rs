@@ -27,7 +27,7 @@ const GATHER: Duration = Duration::from_millis(100);
 /// The delay before a confirmation or a proposal that was not accepted is tried again.
 const RETRY: Duration = Duration::from_millis(100);
 /// The member directory is repeated in the answer to every heartbeat whose number is a multiple of
-/// this.
+/// this, or of the number of hosts if that is higher. So its share of the traffic does not grow with the cluster.
 const MEMBERS_EVERY: u64 = 16;
 
 /// A heartbeat that is not answered yet.
@@ -58,6 +58,8 @@ struct Lease {
     receives_answers: bool,
     /// The version of the member directory that it was sent.
     members_version: u64,
+    /// The answer that contained it, until the host has confirmed that answer or a later one.
+    members_sent: Option<u64>,
 }
 
 /// The leases of all hosts, since this leader's election.
@@ -107,6 +109,7 @@ impl Leases {
             unacknowledged: None,
             receives_answers: false,
             members_version: 0,
+            members_sent: None,
         })
     }
 
@@ -173,6 +176,12 @@ impl Leases {
             lease.unacknowledged = None;
             lease.receives_answers = true;
         }
+        let is_new = nonce.process != lease.newest.process;
+        let members_sent = lease.members_sent.take_if(|sent| is_new || *sent <= acknowledged);
+        if is_new || members_sent.is_some_and(|sent| sent != acknowledged) {
+            // The host may not have the directory.
+            lease.members_version = 0;
+        }
         lease.last_heartbeat = Some(now);
         lease.newest = nonce;
         let keeps_specs = level >= Level::KEPT_SPECS;
@@ -226,8 +235,12 @@ impl Leases {
             return answer_without_lease(node, (nonce, sent), assignments, None, ctx);
         }
         lease.granted = lease.granted.max(received);
+        let members_every = MEMBERS_EVERY.max(state.hosts.len() as u64);
         let tell_members =
-            lease.members_version != members_version || nonce.sequence.is_multiple_of(MEMBERS_EVERY);
+            lease.members_version != members_version || nonce.sequence.is_multiple_of(members_every);
+        if lease.members_version != members_version {
+            lease.members_sent = Some(nonce.sequence);
+        }
         lease.members_version = members_version;
         let ack = HeartbeatAck {
             nonce,

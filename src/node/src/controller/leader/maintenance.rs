@@ -121,6 +121,9 @@ impl Leader<'_> {
     /// commands can only remove hosts. So the command always takes effect, and no member meets a
     /// command above its own level.
     fn raise_level(&mut self, ctx: &mut Context<'_>) {
+        if self.state.level == Level::NEWEST {
+            return;
+        }
         let to = self.state.lowest_announced_level().min(ctx.level());
         if to <= self.state.level {
             let ahead = self.state.hosts.values().any(|host| host.spec.level() > self.state.level);

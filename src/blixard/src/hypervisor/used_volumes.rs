@@ -1,0 +1,38 @@
+//! The VMs that have had volumes on this host. If those volumes vanish, the VM does not start with new ones.
+//!
+//! Each VM has an empty file beside the store, because the volumes may be on a file system that is not mounted.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use blixard_node::spec::VmName;
+
+use super::volumes::{create_private_folder, explain_error};
+
+#[derive(Clone, Debug)]
+pub(super) struct UsedVolumes(PathBuf);
+
+impl UsedVolumes {
+    pub(super) fn in_folder(data_dir: &Path) -> Self {
+        Self(data_dir.join("used-volumes"))
+    }
+
+    pub(super) fn file(&self, vm: &VmName) -> PathBuf {
+        self.0.join(vm.as_str())
+    }
+
+    pub(super) fn add(&self, vm: &VmName) -> Result<(), String> {
+        create_private_folder(&self.0)?;
+        let created = File::create(self.file(vm));
+        created.map(drop).map_err(|error| explain_error("cannot record the volumes", &self.0, &error))
+    }
+
+    /// Must be called before the volumes are removed on purpose. If a power loss undoes it, the next start says what to do.
+    pub(super) fn remove(&self, vm: &VmName) -> io::Result<()> {
+        match fs::remove_file(self.file(vm)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}

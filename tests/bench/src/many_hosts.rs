@@ -1,0 +1,105 @@
+//! A cluster of three daemons and many [workers](crate::worker), with 100 VMs for each host.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::time::sleep;
+
+use crate::blixard_cluster::{Blixard, invite, start_vm, status};
+use crate::system::{MEMBERS, PAUSE, System as _, eventually};
+use crate::worker::{self, Totals};
+use crate::{Result, comparison, load};
+
+const VMS_PER_HOST: usize = 100;
+const STARTS_AT_ONCE: usize = 10_000;
+const JOINS_AT_ONCE: usize = 50;
+/// The time between two heartbeats of a host, with default settings.
+const ROUND: Duration = Duration::from_millis(375);
+const IDLE_ROUNDS: u32 = 32;
+
+#[derive(Debug, clap::Args)]
+#[command(args_override_self = true)]
+pub(crate) struct Args {
+    /// The program `blixard`
+    #[arg(long)]
+    blixard: PathBuf,
+    /// A folder on the disk to measure
+    #[arg(long)]
+    folder: PathBuf,
+    /// The sizes of the clusters
+    #[arg(long, value_delimiter = ',', default_value = "100,1000", value_parser = 20..=1_000)]
+    pub(crate) hosts: Vec<i64>,
+}
+
+pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    let (hosts, totals) = (hosts as usize, Arc::<Totals>::default());
+    let mut cluster = Blixard::start(&args.blixard, &args.folder).await?;
+    println!("{hosts} hosts joined in {:.1?}", join(&cluster, hosts, &totals).await?);
+    let vms = hosts * VMS_PER_HOST;
+    println!(
+        "  created {vms} VMs, {:.0} per second",
+        comparison::create(&mut cluster, vms).await?.per_second
+    );
+    for first in (0..vms).step_by(STARTS_AT_ONCE) {
+        let keys = first..vms.min(first + STARTS_AT_ONCE);
+        println!(
+            "  placed and started VMs {keys:?} in {:.1?}",
+            start(&mut cluster, keys.clone(), &totals).await?
+        );
+    }
+    sleep(Duration::from_secs(5)).await;
+    measure_idle(&mut cluster).await?;
+    println!("  leases that ended: {}", totals.late_leases.load(Relaxed));
+    Ok(())
+}
+
+async fn join(cluster: &Blixard, hosts: usize, totals: &Arc<Totals>) -> Result<Duration> {
+    let (began, connection) = (Instant::now(), cluster.connect(0).await?);
+    for id in MEMBERS + 1..=hosts {
+        worker::start(invite(&connection, id as u64).await?.parse()?, Arc::clone(totals)).await?;
+        if id % JOINS_AT_ONCE == 0 || id == hosts {
+            let healthy = async || {
+                Ok(status(&connection).await?.members.iter().filter(|member| member.healthy).count())
+            };
+            until(id, "hosts are healthy", healthy).await?;
+        }
+    }
+    Ok(began.elapsed())
+}
+
+async fn start(cluster: &mut Blixard, keys: Range<usize>, totals: &Totals) -> Result<Duration> {
+    let began = Instant::now();
+    load::for_each_key(cluster, keys.clone(), start_vm).await?;
+    until(keys.end, "VMs run", async || Ok(totals.running.load(Relaxed))).await?;
+    Ok(began.elapsed())
+}
+
+async fn until(wanted: usize, what: &str, count: impl AsyncFn() -> Result<usize>) -> Result<()> {
+    let is_reached = async || match count().await? {
+        count if count == wanted => Ok(()),
+        count => Err(format!("{count} of {wanted} {what}").into()),
+    };
+    eventually(PAUSE, is_reached).await
+}
+
+async fn measure_idle(cluster: &mut Blixard) -> Result<()> {
+    let (leader, _) = cluster.leader().await?;
+    let leader = &cluster.members()[leader];
+    let (cpu, bytes, began) = (leader.cpu()?, loopback_bytes()?, Instant::now());
+    sleep(ROUND * IDLE_ROUNDS).await;
+    let share = (leader.cpu()? - cpu).div_duration_f64(began.elapsed());
+    println!("  idle leader: {:.1} % of a core, {} MiB", 100.0 * share, leader.memory_mib()?);
+    println!("  heartbeat round: {} KiB", ((loopback_bytes()? - bytes) / u64::from(IDLE_ROUNDS)) >> 10);
+    Ok(())
+}
+
+/// All traffic on this machine, with the headers of TLS, TCP and IP.
+fn loopback_bytes() -> Result<u64> {
+    Ok(std::fs::read_to_string("/sys/class/net/lo/statistics/rx_bytes")?.trim().parse()?)
+}

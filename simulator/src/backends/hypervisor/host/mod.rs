@@ -264,6 +264,7 @@ impl SimHypervisor {
             )
         });
         let now = self.clock.true_now();
+        self.runs.values_mut().for_each(|slot| slot.unresponsive = false);
         self.heal_building();
         self.expire_stale_runs(now);
         let late: Vec<VmId> = self

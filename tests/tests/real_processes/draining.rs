@@ -80,6 +80,7 @@ async fn guests_leave_a_drained_host_with_their_disks_and_come_back() {
             let status = shown(&cluster, &["vm", "status", vm]);
             assert!(status.contains(&format!("running on node {to}")), "{command}: {status}");
             assert!(fs::read(disk(to, vm)).unwrap().starts_with(command.as_bytes()), "{command}: {vm}");
+            assert!(cluster.data_dir(to).join("used-volumes").join(vm).exists(), "{command}: {vm}");
             until("the guest runs", || ticks(&folder, vm, to).0.len() > 1).await;
             assert_eq!(ticks(&folder, vm, to).1 == boot, vm == "live", "{command}: boot ID of {vm}");
         }

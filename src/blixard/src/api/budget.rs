@@ -20,7 +20,7 @@ use blixard_node::error::RequestError;
 use blixard_proto::error::status;
 use bytes::Bytes;
 use hyper::body::{Body as _, Frame, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::body::Body;
@@ -28,6 +28,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tower::Service;
 
+use super::unread::{Unread, UnreadAnswers};
 use crate::net::Origin;
 
 /// The largest total size of the requests that are received or worked on.
@@ -44,10 +45,6 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How long a client may take to receive an answer.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
-
-/// An answer up to this length needs no room, and no task that watches it. It is smaller than its stream, and the
-/// number of streams is limited.
-const SHORT_ANSWER_MAX: usize = 768;
 
 /// The kinds of methods, by their answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +86,7 @@ struct Budget {
     calls: Arc<Semaphore>,
     requests: Arc<Semaphore>,
     answers: Arc<Semaphore>,
+    unread: UnreadAnswers,
 }
 
 impl Default for Budgets {
@@ -105,6 +103,7 @@ impl Budget {
             calls: Arc::new(Semaphore::new(calls_max)),
             requests: Arc::new(Semaphore::new(REQUESTS_BYTES_MAX)),
             answers: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
+            unread: UnreadAnswers::default(),
         })
     }
 
@@ -118,7 +117,7 @@ impl Budget {
         let call = Arc::clone(&self.calls).try_acquire_owned();
         let call = call.map_err(|_| self.is_full("queue of requests from", self.calls_max))?;
         match timeout(WAIT_MAX, Arc::clone(&self.answers).acquire_many_owned(method.room())).await {
-            Ok(Ok(answer)) => Ok(Room { method, _call: call, answer }),
+            Ok(Ok(answer)) => Ok(Room { method, _call: call, answer, unread: self.unread.clone() }),
             _ => Err(self.is_full("memory (in bytes) for answers to", ANSWERS_BYTES_MAX)),
         }
     }
@@ -130,6 +129,7 @@ struct Room {
     method: Method,
     _call: OwnedSemaphorePermit,
     answer: OwnedSemaphorePermit,
+    unread: UnreadAnswers,
 }
 
 impl Room {
@@ -205,26 +205,12 @@ async fn keep_room(response: Response<Body>, mut room: Room, origin: Option<Orig
     })
     .await;
     let len = first.iter().flatten().next().map(|frame| frame.data_ref().map_or(0, Bytes::len));
-    if !matches!(room.method, Method::Long(_)) && len.is_some_and(|len| len <= SHORT_ANSWER_MAX) {
-        return Response::from_parts(head, Body::new(Outgoing { first, unread: None, body, room: None }));
+    if len.is_some_and(|len| !room.resize(len)) && room.method == Method::Get {
+        let what = "this member's memory (in bytes) for answers".into();
+        return status(&RequestError::Overloaded { what, max: ANSWERS_BYTES_MAX as u64 }).into_http();
     }
-    let (alive, received) = oneshot::channel::<Infallible>();
-    if let Some(len) = len {
-        if !room.resize(len) && room.method == Method::Get {
-            let what = "this member's memory (in bytes) for answers".into();
-            return status(&RequestError::Overloaded { what, max: ANSWERS_BYTES_MAX as u64 }).into_http();
-        }
-        tokio::spawn(async move {
-            if timeout(ANSWER_MAX, received).await.is_err()
-                && let Some(origin) = origin
-            {
-                tracing::info!(caller = ?origin.caller(), "closed a connection: an answer was not read");
-                origin.hang_up();
-            }
-        });
-    }
-    let room = Some(Arc::new(room));
-    Response::from_parts(head, Body::new(Outgoing { first, unread: Some(alive), body, room }))
+    let unread = origin.filter(|_| len.is_some()).map(|origin| room.unread.add(origin));
+    Response::from_parts(head, Body::new(Outgoing { first, unread, body, room: Some(Arc::new(room)) }))
 }
 
 /// The memory of a request.
@@ -305,14 +291,14 @@ impl hyper::body::Body for Incoming {
 struct Outgoing {
     first: Option<Result<Frame<Bytes>, Status>>,
     /// Dropped when the first part is sent. Streams go on after that.
-    unread: Option<oneshot::Sender<Infallible>>,
+    unread: Option<Unread>,
     body: Body,
     room: Option<Arc<Room>>,
 }
 
 struct Part {
     data: Bytes,
-    _unread: Option<oneshot::Sender<Infallible>>,
+    _unread: Option<Unread>,
     _room: Arc<Room>,
 }
 
@@ -334,7 +320,10 @@ impl hyper::body::Body for Outgoing {
             Some(frame) => Poll::Ready(Some(frame)),
             None => Pin::new(&mut self.body).poll_frame(cx),
         };
-        let (unread, Some(room)) = (self.unread.take(), self.room.clone()) else { return frame };
+        let Some(room) = self.room.take() else { return frame };
+        // Other answers have a single part. Their room is free before the client can send its next request.
+        self.room = matches!(room.method, Method::Long(_)).then(|| Arc::clone(&room));
+        let unread = self.unread.take();
         let keep = |data| Bytes::from_owner(Part { data, _unread: unread, _room: room });
         frame.map_ok(|frame| frame.map_data(keep))
     }
@@ -405,7 +394,7 @@ mod tests {
         let (near, _far) = tokio::io::duplex(1);
         let mut connection = Connection::new(near, net::Caller::Network { key: None });
         let budgets = Budgets::default();
-        let room = budgets.people.enter(Method::at("Backup")).await.unwrap();
+        let room = budgets.people.enter(Method::at("Hello")).await.unwrap();
         let answer = Response::new(Body::new(Full::new(Bytes::from_static(b"1"))));
         let began = tokio::time::Instant::now();
         let unread = keep_room(answer, room, Some(connection.connect_info())).await;
@@ -432,11 +421,9 @@ mod tests {
     #[tokio::test]
     async fn large_vm_takes_more_room_or_is_refused() {
         let budgets = Budgets::default();
-        let _unread = [
-            call(&budgets, "/Service/Get", SHORT_ANSWER_MAX).await,
-            call(&budgets, "/Service/Get", 15 << 20).await,
-        ];
-        assert_eq!(free(&budgets), [255, REQUESTS_BYTES_MAX, 1 << 20]);
+        let _unread =
+            [call(&budgets, "/Service/Get", 100).await, call(&budgets, "/Service/Get", 15 << 20).await];
+        assert_eq!(free(&budgets), [254, REQUESTS_BYTES_MAX, (1 << 20) - 100]);
         let refused = call(&budgets, "/Service/Get", 2 << 20).await;
         assert_eq!(
             Status::from_header_map(refused.headers()).unwrap().code(),

@@ -20,6 +20,8 @@ mod peer;
 mod people;
 mod refusals;
 mod sessions;
+#[cfg(not(madsim))]
+mod unread;
 mod vm;
 #[cfg(not(madsim))]
 mod volumes;

@@ -7,7 +7,7 @@ use blixard_node::error::RequestError;
 use blixard_node::ids::NodeId;
 use blixard_node::request::{Transition, VmView};
 use blixard_node::spec::{Phase, Wanted};
-use blixard_node::state::live_moves::MOVING;
+use blixard_node::state::live_moves::{MOVING, NOT_MOVED};
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{ListVmsRequest, MoveVmRequest};
 use comfy_table::Cell;
@@ -180,7 +180,9 @@ pub(super) async fn move_all(
             if wait && waits.len() >= AT_ONCE {
                 break;
             }
-            match move_away(client, vm, stops, tried_live.insert(vm.id)).await? {
+            // Without waiting, only the next command sees that a live move has failed.
+            let is_first_attempt = tried_live.insert(vm.id) && (wait || !vm.reason.starts_with(NOT_MOVED));
+            match move_away(client, vm, stops, is_first_attempt).await? {
                 None => {
                     output.progress(&format!("{name}: moving away from node {}", node.0));
                     waits.push(vm);
@@ -190,8 +192,11 @@ pub(super) async fn move_all(
         }
         if waits.is_empty() || !wait {
             let refused = here.iter().filter_map(|vm| Some((vm, stays.remove(vm.name.as_str())?)));
-            // After the deadline, these are meant to wait for the host.
-            let stopped = stopped.iter().filter(|_| !stops).map(|vm| (vm, "its data is on this host".into()));
+            // After the deadline, VMs that should run are meant to wait for the host.
+            let stopped = stopped
+                .iter()
+                .filter(|vm| !stops || vm.wanted == Wanted::Stopped)
+                .map(|vm| (vm, "its data is on this host".into()));
             return copy_all(client, output, refused.chain(stopped).collect(), wait).await;
         }
         let names: Vec<_> = waits.iter().map(|vm| vm.name.to_string()).collect();
@@ -248,6 +253,10 @@ async fn copy_away(client: &mut Client, output: Output, vm: &VmView) -> Result<O
         {
             output.progress(&error.to_string());
             Ok(None)
+        }
+        // It was stopped before, so the drain can continue.
+        moved if vm.assigned.is_none() => {
+            reason_to_stay(vm, moved).or_else(|error| Ok(Some(error.to_string())))
         }
         moved => reason_to_stay(vm, moved),
     }

@@ -32,20 +32,30 @@ pub(super) async fn choose(
         return Err(CliError::Usage(reason));
     }
     let mut vms = Vec::new();
-    if !vm.spec.ports.is_empty() || !vm.spec.scheduling.anti_affinity.is_empty() {
+    if vm.assigned.is_none() || !vm.spec.ports.is_empty() || !vm.spec.scheduling.anti_affinity.is_empty() {
         let page = ListVmsRequest { without_payloads: true, ..Default::default() };
         (_, vms) = client.list(page, |vm| vm).await?;
     }
     let others = vms.iter().filter(|other| other.id != vm.id);
+    // Otherwise, all stopped VMs of a drained host would get the same one.
+    let host_of = |other: &VmView| {
+        other.assigned.map(|(node, _)| node).or(other.volumes_on.filter(|_| vm.assigned.is_none()))
+    };
     let others: Vec<_> =
-        others.filter_map(|other| Some((other, member(&cluster, other.assigned?.0)?))).collect();
+        others.filter_map(|other| Some((other, member(&cluster, host_of(other)?)?))).collect();
     let mut candidates: Vec<_> = cluster
         .members
         .iter()
         .filter(|host| host.node != from && to.is_none_or(|to| to == host.node))
         .collect();
-    candidates.sort_by_key(|host| {
-        (cluster.is_silent(host), host.labels.contains_key(HostSpec::LOW_ON_SPACE), host.vms)
+    candidates.sort_by_cached_key(|host| {
+        let stopped =
+            others.iter().filter(|(other, home)| other.assigned.is_none() && home.node == host.node);
+        (
+            cluster.is_silent(host),
+            host.labels.contains_key(HostSpec::LOW_ON_SPACE),
+            host.vms + stopped.count() as u64,
+        )
     });
     let mut hosts = Vec::new();
     for host in candidates {

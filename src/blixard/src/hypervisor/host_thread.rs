@@ -446,6 +446,12 @@ impl HostThread {
             && let Some(result) = arrival.advance(&self.state.root().join("volumes").join(&vm.name))
             && let Some(op) = vm.start.take()
         {
+            if let Ok(name) = VmName::new(&vm.name)
+                && let Err(error) =
+                    self.state.used_volumes.update(&name, &super::volumes::folder(self.state.root(), &name))
+            {
+                warn!(vm = %name, %error, "cannot record that the VM has volumes");
+            }
             complete(op, result.map(|()| Done::Received));
         }
         for (op, request) in vm.take_expired(now) {

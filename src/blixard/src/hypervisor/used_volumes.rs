@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_node::spec::VmName;
 
-use super::volumes::{create_private_folder, explain_error};
+use super::volumes::{create_private_folder, explain_error, kept};
 
 #[derive(Clone, Debug)]
 pub(super) struct UsedVolumes(PathBuf);
@@ -20,6 +20,11 @@ impl UsedVolumes {
 
     pub(super) fn file(&self, vm: &VmName) -> PathBuf {
         self.0.join(vm.as_str())
+    }
+
+    /// Records the VM if there are volumes in `folder`, and forgets it otherwise.
+    pub(super) fn update(&self, vm: &VmName, folder: &Path) -> io::Result<()> {
+        if kept(folder)?.is_some() { self.add(vm).map_err(io::Error::other) } else { self.remove(vm) }
     }
 
     pub(super) fn add(&self, vm: &VmName) -> Result<(), String> {

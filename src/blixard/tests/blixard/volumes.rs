@@ -187,6 +187,16 @@ async fn drain_of_the_only_voter_takes_the_volumes_of_a_stopped_vm_along() {
 }
 
 #[tokio::test]
+async fn drain_continues_after_a_stopped_vm_whose_volumes_cannot_be_copied() {
+    let nodes = Nodes::two().await;
+    fs::remove_file(nodes.vm_with_disk("a", MIB).await).unwrap();
+    let disk = nodes.vm_with_disk("b", MIB).await;
+    let stays = nodes.try_run(&["host", "drain", "1"]).unwrap_err();
+    assert!(stays.contains("STAYS BECAUSE\na "), "{stays}");
+    assert!(same(&disk, &nodes.volumes(2, "b").join("data.raw")));
+}
+
+#[tokio::test]
 async fn vm_does_not_start_after_its_volumes_have_vanished() {
     let nodes = Nodes::two().await;
     nodes.vm_with_disk("db", MIB).await;

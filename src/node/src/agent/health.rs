@@ -71,5 +71,9 @@ impl Agent {
             *checks = Checks { health: Some(Health::Healthy), ..Checks::default() };
         }
         self.urgent |= checks.health != before;
+        if checks.failure.is_some() {
+            // It would be reported as news when the VM is healthy again.
+            local.note.clear();
+        }
     }
 }

@@ -473,6 +473,8 @@ impl Agent {
         let lease_end = ack.sent + ack.ttl;
         if lease_end <= now {
             ctx.hit(Probe::AckTooLate);
+            // The next heartbeat confirms this answer, so the leader does not repeat the directory soon.
+            self.replace_members(ack.members, ctx);
             return;
         }
         if !self.is_newest(&ack, ctx) {

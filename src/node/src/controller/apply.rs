@@ -74,6 +74,14 @@ impl Controller {
         };
         let (hash, floor) = (state.hash(), state.sessions.floor());
         let (hosts, level) = (state.hosts.len(), state.level);
+        let listed = |state: &crate::state::State| {
+            let Action::AddHost { node, .. } = command.action else { return None };
+            state
+                .hosts
+                .get(&node)
+                .map(|host| (host.spec.address.clone(), host.incarnation, state.key_of(node)))
+        };
+        let before = listed(state);
         let applied = state.apply(revision, command);
         ctx.hit_if(state.sessions.floor() > floor, Probe::SessionEvicted);
         if state.level != level {
@@ -91,7 +99,7 @@ impl Controller {
             hosts != state.hosts.len() || matches!(command.action, Action::AddHost { .. });
         if let Some(leader) = &mut self.leader_state {
             leader.maintenance_due = true;
-            if hosts != state.hosts.len() {
+            if hosts != state.hosts.len() || before != listed(state) {
                 leader.leases.members_changed();
             }
             leader.hosts_to_wake.extend(applied.changed_hosts);

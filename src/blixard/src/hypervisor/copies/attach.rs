@@ -42,12 +42,12 @@ impl Copies {
         if is_taken {
             return Err(taken());
         }
-        self.state.used_volumes.remove(from).map_err(CopyError::at(&path))?;
         match renameat_with(CWD, &path, CWD, folder.join(&file), RenameFlags::NOREPLACE) {
             Err(Errno::EXIST) => return Err(taken()),
             moved => moved.map_err(io::Error::from).map_err(CopyError::at(&path))?,
         }
-        for folder in [&*folder, path.parent().unwrap_or(Path::new("/"))] {
+        for (vm, folder) in [(to, &*folder), (from, path.parent().unwrap_or(Path::new("/")))] {
+            self.state.used_volumes.update(vm, folder).map_err(CopyError::at(folder))?;
             File::open(folder).and_then(|folder| folder.sync_all()).map_err(CopyError::at(folder))?;
         }
         Ok(())

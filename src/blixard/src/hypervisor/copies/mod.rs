@@ -338,7 +338,10 @@ impl Copies {
 
     fn replace_volumes(&self, draft: Draft, vm: &VmName) -> Result<(), CopyError> {
         let folder = volumes::folder(self.state.root(), vm);
-        draft.replace(&folder).map_err(CopyError::at(&folder))
+        draft
+            .replace(&folder)
+            .and_then(|()| self.state.used_volumes.update(vm, &folder))
+            .map_err(CopyError::at(&folder))
     }
 
     pub fn delete_snapshot(&self, vm: &VmName, name: &VmName) -> Result<(), CopyError> {

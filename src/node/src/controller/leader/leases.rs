@@ -28,6 +28,7 @@ const GATHER: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(100);
 /// The member directory is repeated in the answer to every heartbeat whose number is a multiple of
 /// this, or of the number of hosts if that is higher. So its share of the traffic does not grow with the cluster.
+/// A changed directory is sent at once, and again until the host confirms that answer.
 const MEMBERS_EVERY: u64 = 16;
 
 /// A heartbeat that is not answered yet.

@@ -106,7 +106,7 @@ impl DiskServer {
                 Ok(monitor) => return Ok(monitor),
                 // A server that is starting may accept a connection and not answer on it.
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && !was_silent => {
-                    was_silent = true
+                    was_silent = true;
                 }
                 Err(_) if Instant::now() < until => sleep(RETRY),
                 Err(error) => {

@@ -52,6 +52,8 @@ pub(super) struct ClusterHost {
     pub(super) turn_scheduled: bool,
     /// True time of the scheduled wake-up.
     pub(super) wake_at: u64,
+    /// The numbers of the processes that have sent heartbeats since the host has booted.
+    pub(super) processes: std::collections::BTreeSet<u64>,
     /// True time of the scheduled hypervisor event.
     pub(super) hypervisor_at: u64,
     /// Whether an injected fault will make the disk fail. A disk error is no violation then.
@@ -113,6 +115,7 @@ impl ClusterHost {
             busy_until: 0,
             turn_scheduled: false,
             wake_at: NEVER,
+            processes: Default::default(),
             hypervisor_at: NEVER,
             disk_fault_armed: false,
             suspect: false,

@@ -577,6 +577,7 @@ impl Simulation<'_, Cluster> {
         let host = &mut self.hosts[number];
         host.own.suspended = false;
         host.own.hypervisor.get().reboot(now);
+        host.own.processes.clear();
         host.clock.reboot(Duration::from_millis(1_500));
         self.plan_hypervisor(number);
     }

@@ -42,6 +42,9 @@ impl Simulation<'_, Cluster> {
         let mut outbox = process.network().take();
         let count = outbox.len() as u64;
         for Sent { to, place, message } in outbox.drain(..) {
+            if let Body::Heartbeat(heartbeat) = &message.body {
+                self.hosts[number].own.processes.insert(heartbeat.nonce.process);
+            }
             let listens =
                 |place: &Place| self.hosts.get(place.host).is_some_and(|host| host.own.place == *place);
             let host = place.filter(listens).map(|place| place.host);
@@ -94,7 +97,7 @@ impl Simulation<'_, Cluster> {
             && !is_damaged
         {
             // A heartbeat from before a reboot grants no lease: its time is from the old clock.
-            if ack.ttl > Duration::ZERO && ack.sent <= self.hosts[number].clock.local_at(self.true_time()) {
+            if ack.ttl > Duration::ZERO && self.hosts[number].own.processes.contains(&ack.nonce.process) {
                 self.system.checkers.on_lease_granted(to, ack.sent, ack.ttl);
             }
             let until = ack.sent + ack.ttl;

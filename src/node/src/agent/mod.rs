@@ -324,7 +324,10 @@ impl Agent {
             self.outstanding.pop_front();
         }
         self.outstanding.push_back((self.sequence, now));
-        let has_assignments = self.assignments == Assignments::Current;
+        // A leader without the key has sent sealed secrets. The next one may have it.
+        let asks_again = self.sequence.is_multiple_of(HEARTBEATS_PER_LEASE)
+            && self.vms.values().any(LocalVm::lacks_secrets);
+        let has_assignments = self.assignments == Assignments::Current && !asks_again;
         let beat = Heartbeat {
             nonce: Nonce { process: ctx.me.process, sequence: self.sequence },
             sent: now,

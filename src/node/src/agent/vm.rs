@@ -8,6 +8,7 @@ use super::live_moves::{LiveMove, Step};
 use crate::hypervisor::{Exit, FROZEN, Guest, NO_DEADLINE, Run, VmReport, truncate_reason};
 use crate::ids::{Generation, OpId};
 use crate::message::Assignment;
+use crate::secrets::Secrets;
 use crate::spec::{Isolation, Phase, RestartPolicy, VmSpec, Wanted};
 use crate::time::{Duration, Time};
 
@@ -204,6 +205,10 @@ impl LocalVm {
             self.spec = spec;
             self.is_prepared = false;
             self.artifact = None;
+            // Its result would be the build of the old spec.
+            if matches!(self.state, VmState::Preparing(_)) {
+                self.set_state(VmState::Idle, now);
+            }
         }
         self.stays_paused = assignment.paused;
         let Assignment { run, address, ref name, has_left, .. } = assignment;
@@ -237,6 +242,12 @@ impl LocalVm {
         (self.paused, self.live_move, self.frozen_since) = (None, None, None);
         self.note.clear();
         self.checks = Checks::default();
+    }
+
+    /// Whether the VM should run, and its secrets are still sealed.
+    pub(super) fn lacks_secrets(&self) -> bool {
+        self.must_run()
+            && self.spec.as_ref().is_some_and(|spec| matches!(spec.secrets, Secrets::Sealed { .. }))
     }
 
     /// Notes that a frozen VM continues.

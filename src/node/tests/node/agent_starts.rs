@@ -39,6 +39,18 @@ fn vm_is_prepared_and_started_with_the_lease_as_its_deadline() {
 }
 
 #[test]
+fn build_of_an_old_spec_does_not_count_for_a_new_one() {
+    let mut agent = TestAgent::with_lease();
+    agent.assign(vec![to_run(1, 1)]);
+    let (old, _) = *agent.requests.last().unwrap();
+    agent.expect_requests(["prepare 1/1"]);
+    let spec = Some(VmSpec { payload: "new".into(), ..spec() }.into());
+    agent.assign(vec![Assignment { spec, ..to_run(1, 2) }]).expect_requests(["prepare 1/2"]);
+    agent.complete_op(old, with_artifact("old")).expect_requests([]).expect_phase(Phase::Preparing);
+    assert_eq!(agent.complete(with_artifact("new")).report_of(1).artifact.as_deref(), Some("new"));
+}
+
+#[test]
 fn vm_starts_after_the_cluster_has_recorded_its_artifact() {
     let mut agent = TestAgent::with_lease();
     agent.assign(vec![to_run(1, 1)]).complete(with_artifact("one"));

@@ -60,6 +60,18 @@ impl Simulation<'_, Cluster> {
         }
     }
 
+    /// Turns off the nodes that use a member's ID, until their faults end.
+    ///
+    /// They also have the member's key, so only the incarnation tells them apart. A restored cluster knows
+    /// no incarnations, and rightly accepts the first node that has the key.
+    pub(super) fn turn_off_impostors(&mut self) {
+        for host in 0..self.hosts.len() {
+            if self.hosts[host].own.presence == Presence::Impostor && !self.is_stranger(host) {
+                self.lose_power(host);
+            }
+        }
+    }
+
     /// The operator notices the mistake: the host is a spare again.
     pub(super) fn end_impostor(&mut self, host: usize) {
         self.replace_disk(host);

@@ -58,6 +58,7 @@ impl Simulation<'_, Cluster> {
         if !self.replace_store(first, begun) {
             return None;
         }
+        self.turn_off_impostors();
         (self.system.is_restored, self.system.cluster_id) = (true, cluster);
         self.system.last_old_message = self.counts.sent;
         self.follow_new_cluster(first);

@@ -1,6 +1,7 @@
 //! The disk of the daemon: one file with a journal and a redb database. `docs/understand/storage.md`
 //! explains the file format, and which failures it survives.
 
+mod checked;
 mod error;
 mod file;
 mod frame;
@@ -20,6 +21,7 @@ use blixard_node::stored::{Stored, WriteBatch};
 use redb::{Builder, Database, StorageBackend};
 
 use crate::backend::{Disk, DiskError};
+use checked::Checked;
 use error::StoreError;
 use frame::Framed;
 use journal::Journal;
@@ -127,7 +129,7 @@ impl<B: StoreFile> RedbDisk<B> {
         let backend = Arc::new(Reserved::new(file)?);
         frame::create(&*backend, journal_len)?;
         let journal = Journal::create(&*backend, journal_len)?;
-        let db = builder().create_with_backend(Framed::new(&backend, journal_len))?;
+        let db = builder().create_with_backend(Checked::new(Framed::new(&backend, journal_len)))?;
         tables::create(&db)?;
         Ok(Self::new(path, backend, db, StoreHead::default(), journal))
     }
@@ -140,7 +142,7 @@ impl<B: StoreFile> RedbDisk<B> {
             // redb would create a new database in it.
             return Err(StoreError::corrupt("it ends before its database"));
         }
-        let db = builder().create_with_backend(framed)?;
+        let db = builder().create_with_backend(Checked::new(framed))?;
         let head = tables::read_head(&db)?;
         let mut journal = Journal::after(head.sequence, journal_len);
         journal.replay(&*backend)?;

@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".blixard.v1.ExportChunk",
             ".blixard.v1.ImportInput",
             ".blixard.v1.ImageBlock",
+            ".blixard.v1.RecordChunk",
         ])
         .compile_protos(&["blixard.proto"], &["."])?;
     Ok(())

@@ -113,6 +113,15 @@ jobs:
       - name: Linux guests on three hosts, through a move and a failover
         run: cargo test --locked --workspace --test real_processes private_guests -- --ignored --nocapture
 
+  real-clusters:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container: rust:1.95-trixie
+    steps:
+      - uses: actions/checkout@v4
+      - name: The predictions of what-if come true in 20 clusters
+        run: cargo test --locked --workspace --test real_processes measurements::what_if -- --ignored --nocapture
+
   bugs:
     runs-on: ubuntu-latest
     timeout-minutes: 180

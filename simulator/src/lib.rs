@@ -143,6 +143,8 @@ pub mod engine;
 pub mod exhaustive;
 pub mod explain;
 pub mod faulty_backend;
+pub mod forecast;
+pub mod incident;
 pub mod output;
 pub mod report;
 pub mod runner;

@@ -47,8 +47,11 @@ enum Command {
     /// Reduces a failing run to fewer faults, operations and hosts that still cause the same
     /// violation.
     Shrink(ShrinkArgs),
-    /// Runs a scenario that `shrink` has written, and checks that the result is the recorded one.
+    /// Repeats a shrunk run, or an incident of a real cluster, and checks that the result is the
+    /// recorded one. Exit code 4: the node has other effects than the records.
     Replay(ReplayArgs),
+    #[command(hide = true)]
+    ReplayProtocol,
     /// Shows the first line in which two trace files differ. Exit code 0: no difference; 4: a
     /// difference.
     Diff(DiffArgs),
@@ -68,6 +71,7 @@ fn main() -> ExitCode {
         (Some(Command::Explore(args)), _) => cli::explore::explore(&args),
         (Some(Command::Shrink(args)), _) => cli::shrink::shrink(&args),
         (Some(Command::Replay(args)), _) => cli::replay::replay(&args),
+        (Some(Command::ReplayProtocol), _) => cli::incident::serve(),
         (Some(Command::Diff(args)), _) => cli::diff::diff(&args),
         (Some(Command::Explain(args)), _) => cli::explain::explain(&args),
         (Some(Command::Exhaust(args)), _) => cli::exhaust::exhaust(&args),

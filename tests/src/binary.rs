@@ -16,6 +16,15 @@ pub fn blixard() -> &'static Path {
     PROGRAM.get_or_init(|| set().unwrap_or_else(|| program("blixard")))
 }
 
+/// The program `blixard-sim`, or the one that `BLIXARD_TEST_SIMULATOR` names.
+///
+/// # Panics
+/// When it cannot be built.
+#[must_use]
+pub fn simulator() -> PathBuf {
+    std::env::var_os("BLIXARD_TEST_SIMULATOR").map_or_else(|| program("blixard-sim"), PathBuf::from)
+}
+
 /// The program `name`, built with the same profile as the test.
 ///
 /// `cargo test --workspace` has built it already. It is only built here if it is missing, or older

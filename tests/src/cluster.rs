@@ -154,6 +154,7 @@ impl Host {
         };
         let (mut disk, vms, vm_clock) = (self.disk.clone(), self.vms.clone(), clock.clone());
         let parts = Parts {
+            recorder: None,
             clock,
             open_disk: move || -> Result<_, DiskError> { RedbDisk::open(&mut disk) },
             open_hypervisor: move |sink| Ok(TableHypervisor::open(vms, vm_clock, sink)),

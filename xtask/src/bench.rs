@@ -12,7 +12,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn against_etcd(Args { options }: &Args) -> Result<bool, String> {
-    let is_given = options.iter().any(|option| option.starts_with("--etcd"));
+    let is_given =
+        options.iter().any(|option| option.starts_with("--etcd") || option.starts_with("--against"));
     let etcd = if is_given { PathBuf::from("etcd") } else { debian_etcd()? };
     succeeds(benchmark("etcd")?.arg("--etcd").arg(etcd).args(options))
 }

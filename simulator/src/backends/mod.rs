@@ -13,4 +13,8 @@ impl blixard_runtime::Clock for SimClock {
     fn now(&self) -> Now {
         self.read()
     }
+
+    fn boot(&self) -> blixard_node::time::Time {
+        self.local_now()
+    }
 }

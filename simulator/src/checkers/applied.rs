@@ -3,16 +3,16 @@
 //! The first application of an entry is recorded and never changes. So an entry that is lost after it took
 //! effect is found as soon as another one takes its place.
 
+use std::collections::BTreeMap;
+
 use blixard_node::ids::{NodeId, Revision};
 
 use super::Finding;
 
 #[derive(Debug, Default)]
 pub(super) struct StateHashes {
-    /// By place: the term of the entry and the hash of the state after it, as first applied.
-    records: Vec<Option<Record>>,
-    /// The part that all indexes have in common. Those of a restored cluster are much higher.
-    above: u64,
+    /// The term of each entry and the hash of the state after it, as first applied.
+    records: BTreeMap<Revision, Record>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,14 +34,9 @@ impl StateHashes {
         term: u64,
         state_hash: u64,
     ) -> Result<bool, Finding> {
-        let index = place(revision.0);
-        self.above = revision.0 - index as u64;
-        if self.records.len() <= index {
-            self.records.resize(index + 1, None);
-        }
-        let Some(record) = self.records[index] else {
+        let Some(record) = self.record(revision) else {
             let committed_by = node_term.max(term);
-            self.records[index] = Some(Record { term, committed_by, state_hash, first: node });
+            self.records.insert(revision, Record { term, committed_by, state_hash, first: node });
             return Ok(true);
         };
         if record.term != term {
@@ -64,23 +59,16 @@ impl StateHashes {
     }
 
     pub(super) fn record(&self, revision: Revision) -> Option<Record> {
-        self.records.get(place(revision.0)).copied().flatten()
+        self.records.get(&revision).copied()
     }
 
     /// The newest entry that any node applied in a term before `term`. An entry from an older term may be
     /// committed only by a later leader, and a leader between the two need not have it (Ongaro & Ousterhout,
     /// "In Search of an Understandable Consensus Algorithm", figure 3: "committed in a given term").
     pub(super) fn newest_before(&self, term: u64) -> Option<(Revision, Record)> {
-        let older = |record: &&Option<Record>| record.is_some_and(|record| record.committed_by < term);
-        let index = self.records.iter().rposition(|record| older(&record))?;
-        Some((Revision(self.above + index as u64), self.records[index]?))
+        let mut records = self.records.iter().map(|(revision, record)| (*revision, *record));
+        records.rfind(|(_, record)| record.committed_by < term)
     }
-}
-
-/// The place of an entry in a list. A restored cluster continues with much higher indexes, and all runs
-/// are too short to need the upper half of their bits.
-pub(super) fn place(index: u64) -> usize {
-    index as u32 as usize
 }
 
 fn same_hash(record: Record, node: NodeId, revision: Revision, state_hash: u64) -> Result<(), Finding> {

@@ -10,13 +10,13 @@ use blixard_node::ids::NodeId;
 use blixard_node::state::hash::hash_of;
 
 use super::Finding;
-use super::applied::{StateHashes, place};
+use super::applied::StateHashes;
 use super::view::{LogView, NodeView};
 
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
-    /// By index: the entries that were seen there.
-    entries: Vec<Vec<Seen>>,
+    /// The entries that were seen, by index and term.
+    entries: BTreeMap<(u64, u64), Seen>,
     /// How far each node's log was checked.
     looked: BTreeMap<NodeId, Looked>,
 }
@@ -64,14 +64,7 @@ impl LogMatching {
     }
 
     fn compare(&mut self, index: u64, new: Seen) -> Result<(), Finding> {
-        let place = place(index);
-        if self.entries.len() <= place {
-            self.entries.resize(place + 1, Vec::new());
-        }
-        let Some(old) = self.entries[place].iter_mut().find(|old| old.term == new.term) else {
-            self.entries[place].push(new);
-            return Ok(());
-        };
+        let old = self.entries.entry((index, new.term)).or_insert(new);
         let fits = old.before.is_none() || new.before.is_none() || old.before == new.before;
         if fits && old.content == new.content {
             old.before = old.before.or(new.before);

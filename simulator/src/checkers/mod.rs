@@ -9,6 +9,7 @@ mod answers;
 mod applied;
 mod artifacts;
 mod capacity;
+pub(crate) mod checkpoints;
 mod convergence;
 mod decisions;
 pub(crate) mod downtime;
@@ -28,6 +29,7 @@ mod model;
 mod placement;
 mod policies;
 mod reads;
+pub(crate) mod recorded;
 mod replay;
 mod replicas;
 mod requests;
@@ -97,6 +99,8 @@ pub struct Checkers {
     histories: BTreeMap<VmName, History>,
     /// The histories of VMs no longer begin with VMs that do not exist, so they are not checked.
     is_restored: bool,
+    /// The checkers see the records of a real cluster, and report only what those can prove.
+    is_recorded: bool,
     compared: u64,
     /// The consensus state of each node at the last check.
     logs: BTreeMap<NodeId, LogView>,
@@ -145,6 +149,7 @@ impl Checkers {
             replicas: replicas::Replicas::default(),
             histories: BTreeMap::new(),
             is_restored: false,
+            is_recorded: false,
             compared: 0,
             logs: BTreeMap::new(),
         }
@@ -526,6 +531,7 @@ impl Checkers {
     pub(crate) fn note(&mut self, at: Time, result: Result<(), Finding>) {
         if let Err(finding) = result
             && self.violation.is_none()
+            && (!self.is_recorded || recorded::PROPERTIES.contains(&finding.property))
         {
             let Finding { property, mut message, subjects } = finding;
             let vm = subjects.name.as_ref().map(|name| format!("VM {name}"));

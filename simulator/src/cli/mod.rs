@@ -6,6 +6,7 @@ pub(crate) mod explain;
 pub(crate) mod explore;
 mod files;
 pub(crate) mod history;
+pub(crate) mod incident;
 mod overrides;
 pub(crate) mod print;
 mod progress;

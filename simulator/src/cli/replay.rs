@@ -1,4 +1,4 @@
-//! `blixard-sim replay`: repeats a shrunk run.
+//! `blixard-sim replay`: repeats a shrunk run, or an incident of a real cluster.
 
 use std::path::PathBuf;
 
@@ -9,14 +9,17 @@ use blixard_sim::trace::file::Header;
 use clap::Args;
 
 use super::files;
+use super::incident::{self, IncidentArgs};
 use super::print;
 use super::system::SystemArgs;
 use super::trace_output::ListenArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
-    /// The scenario file, written by `shrink`.
-    file: PathBuf,
+    /// A scenario file that `shrink` has written; or files of `blixard record export`, and folders
+    /// `record` from data directories.
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
     /// Also print counters: events, messages, client operations, probes and more.
     #[arg(long, short)]
     verbose: bool,
@@ -24,13 +27,19 @@ pub(crate) struct ReplayArgs {
     system: SystemArgs,
     #[command(flatten)]
     listen: ListenArgs,
+    #[command(flatten)]
+    incident: IncidentArgs,
 }
 
 /// Runs the scenario with its own seed and compares the result with the expected one. Returns the
 /// exit code of the run, or 0 if the expected violation is gone.
 pub(crate) fn replay(args: &ReplayArgs) -> Result<u8, String> {
-    let name = args.file.display().to_string();
-    let scenario = files::scenario(&args.file, "give a file that shrink has written")?;
+    let file = match &args.files[..] {
+        [file] if !incident::is_record(file) && !args.incident.is_given() => file,
+        files => return incident::replay(files, &args.incident, &args.listen),
+    };
+    let name = file.display().to_string();
+    let scenario = files::scenario(file, "give a file that shrink has written")?;
     let Some(seed) = scenario.seed else {
         return Err(format!(
             "{name} has no `seed`: replay runs what shrink has written; give any other scenario to --scenario, with a --seed"

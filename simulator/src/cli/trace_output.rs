@@ -57,6 +57,10 @@ impl ListenArgs {
         self.trace.as_deref() == Some(Path::new("-"))
     }
 
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.trace.is_some() || self.report.is_some()
+    }
+
     /// Runs the seed and writes the requested files.
     pub(crate) fn run(
         &self,
@@ -65,8 +69,23 @@ impl ListenArgs {
         seed: u64,
         header: &Header,
     ) -> Result<Report, String> {
-        if self.trace.is_none() && self.report.is_none() {
-            return Ok(system.run(scenario, seed, None));
+        let above = |entries: &[Entry], report: &Report| report::Header {
+            description: scenario.description.clone(),
+            reproduce: header.reproduce.clone(),
+            explanation: explain::of(report, entries).map(lines).unwrap_or_default(),
+        };
+        self.run_with(header, |sink| system.run(scenario, seed, sink), above)
+    }
+
+    /// The same for any run. `above` gives the head of its report.
+    pub(crate) fn run_with(
+        &self,
+        header: &Header,
+        run: impl FnOnce(Option<&mut dyn Sink>) -> Report,
+        above: impl FnOnce(&[Entry], &Report) -> report::Header,
+    ) -> Result<Report, String> {
+        if !self.is_wanted() {
+            return Ok(run(None));
         }
         let path = self.trace.as_ref().filter(|_| !self.prints_trace());
         let file =
@@ -76,31 +95,15 @@ impl ListenArgs {
             entries: self.report.is_some().then(Vec::new),
             printed: self.prints_trace(),
         };
-        let report = system.run(scenario, seed, Some(&mut listener));
+        let report = run(Some(&mut listener));
         if let (Some(file), Some(path)) = (listener.file, path) {
             file.finish(&End::from(&report)).map_err(files::cannot_write(path))?;
         }
         if let (Some(path), Some(entries)) = (&self.report, listener.entries) {
-            draw(path, scenario, header, &entries, &report)?;
+            files::write(path, &report::html(&above(&entries, &report), &entries, &report))?;
         }
         Ok(report)
     }
-}
-
-/// Writes the report of a run.
-fn draw(
-    path: &Path,
-    scenario: &Scenario,
-    header: &Header,
-    entries: &[Entry],
-    report: &Report,
-) -> Result<(), String> {
-    let above = report::Header {
-        description: scenario.description.clone(),
-        reproduce: header.reproduce.clone(),
-        explanation: explain::of(report, entries).map(lines).unwrap_or_default(),
-    };
-    files::write(path, &report::html(&above, entries, report))
 }
 
 /// The explanation in the report, each step with its event.

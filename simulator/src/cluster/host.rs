@@ -8,7 +8,7 @@ use blixard_node::secrets::PrivateKey;
 use blixard_runtime::Runtime;
 
 use super::Cluster;
-use super::trace_events::Shown;
+use super::trace_lines::Shown;
 use crate::backends::disk::SimDisk;
 use crate::backends::hypervisor::{HostHypervisor, HypervisorHandle};
 use crate::backends::network::{Place, SimNetwork};

@@ -19,11 +19,13 @@ mod operator;
 mod people;
 mod probes;
 mod process;
+mod recorder;
 mod recovery;
 mod report;
 mod setup;
 mod trace_events;
-mod trace_values;
+pub(crate) mod trace_lines;
+pub(crate) mod trace_values;
 mod traffic;
 mod triggers;
 mod turn_checks;
@@ -31,6 +33,7 @@ mod upgrades;
 mod volume_moves;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use blixard_node::codec::message_len;
 use blixard_node::effects::Event as NodeEvent;
@@ -40,6 +43,7 @@ use blixard_node::input::Input;
 use blixard_node::message::{Body, Message};
 use blixard_node::request::{Reply, Request};
 use blixard_node::time::Duration;
+use blixard_runtime::record::Segment;
 
 use crate::backends::hypervisor::Truth;
 use crate::checkers::Checkers;
@@ -47,8 +51,9 @@ use crate::checkers::downtime::Downtime;
 use crate::engine::fault_schedule::FaultRng;
 use crate::engine::report::Report;
 use crate::engine::{self, Effect, Ending, Simulation, System, SystemUnderTest};
-use crate::scenario::{Fault, FaultKind, RareEvent, Scenario, Trigger, random};
+use crate::scenario::{Fault, FaultKind, Outcome, RareEvent, Scenario, Trigger, random};
 use crate::trace::Sink;
+use crate::trace::symptoms::Symptoms;
 use crate::trace::violation::Violation;
 use crate::workload::{self, Clients};
 
@@ -56,6 +61,7 @@ use faults::Undo;
 use faulty_member::FaultyMembers;
 use greedy_guests::GreedyGuests;
 use host::{ClusterHost, Presence, Process};
+use recorder::Recorder;
 use volume_moves::VolumeMoves;
 
 pub use crate::faulty_backend::FaultyBackend;
@@ -66,11 +72,41 @@ pub struct Blixard(pub Option<FaultyBackend>);
 
 impl SystemUnderTest for Blixard {
     fn run(&self, scenario: &Scenario, seed: u64, sink: Option<&mut dyn Sink>) -> Report {
+        if scenario.expect.shows.is_empty() {
+            return self.run_with(scenario, seed, Recorder::of_seed(seed), sink);
+        }
+        let mut symptoms = Symptoms::before(sink);
+        let mut report = self.run_with(scenario, seed, Recorder::of_seed(seed), Some(&mut symptoms));
+        if let Some(shown) =
+            symptoms.as_violation(&scenario.expect.shows).filter(|_| report.violation.is_none())
+        {
+            (report.outcome, report.violation) = (Outcome::Safety, Some(shown));
+        }
+        report
+    }
+}
+
+impl Blixard {
+    /// Runs a seed with a flight recorder on every host, and returns the records.
+    #[must_use]
+    pub fn recorded(self, scenario: &Scenario, seed: u64) -> (Report, Vec<Segment>) {
+        let segments = Rc::default();
+        let report = self.run_with(scenario, seed, Recorder::keeping(seed, Rc::clone(&segments)), None);
+        (report, segments.take())
+    }
+
+    fn run_with(
+        self,
+        scenario: &Scenario,
+        seed: u64,
+        recorder: Recorder,
+        sink: Option<&mut dyn Sink>,
+    ) -> Report {
         let mut scenario = random::resolve(scenario, seed).into_owned();
         if self.0 == Some(FaultyBackend::ClockPastBound) {
             scenario.clock.drift_ppm = PAST_ANY_BOUND_PPM;
         }
-        let cluster = Cluster::new(&scenario, seed, self.0);
+        let cluster = Cluster::new(&scenario, seed, self.0, recorder);
         engine::run(scenario, seed, cluster, sink)
     }
 }
@@ -133,6 +169,7 @@ struct Cluster {
     last_runs: probes::LastRuns,
     /// The frozen VMs.
     frozen_runs: BTreeSet<(NodeId, Run)>,
+    recorder: Recorder,
     scratch: Scratch,
 }
 

@@ -9,7 +9,7 @@ use blixard_runtime::{DiskError, Fatal, Runtime, Turn};
 
 use super::discovery::DISCOVER_FIRST;
 use super::host::Presence;
-use super::trace_events::Shown;
+use super::trace_lines::Shown;
 use super::traffic::{HYPERVISOR_INPUTS_MAX, INBOX_MAX};
 use super::upgrades::levels_if_below;
 use super::{Cluster, ClusterEvent, Members};
@@ -95,6 +95,7 @@ impl Simulation<'_, Cluster> {
                 self.system.checkers.on_host(host.node, host.own.offers.capacity);
                 host.process = Some(Box::new(process));
                 self.check_opening(number, config);
+                self.take_checkpoint(number);
                 self.counts.starts += 1;
                 self.log(Kind::Started, Some(number), details);
                 let level = self.hosts[number].own.level;
@@ -221,6 +222,7 @@ impl Simulation<'_, Cluster> {
         self.running = Some(number);
         let Some(process) = &mut self.hosts[number].process else { return };
         let result = process.turn();
+        self.follow_record(number);
         match result {
             Ok(Turn::Idle) => self.plan_wake(number),
             Ok(Turn::Writing) => self.after_begin(number, inputs),
@@ -355,6 +357,7 @@ impl Simulation<'_, Cluster> {
                 self.schedule_turn(number);
             }
         }
+        self.maybe_take_checkpoint(number);
         self.plan_wake(number);
         if let Some((own, cluster)) = below_level {
             self.end_process(number, End::Itself, None);
@@ -411,21 +414,17 @@ impl Simulation<'_, Cluster> {
             self.check_loss(node);
             self.trigger(Trigger::HostLost, number);
         }
-        let mut told = |what, detail, other| self.log(Kind::Told, Some(number), [what, detail, other]);
+        self.trace_event(number, &event);
         match event {
             NodeEvent::BecameLeader { term } => {
                 self.counts.elections += 1;
                 self.probe_election(number);
                 self.hosts[number].own.leads = Some(term);
-                self.log(Kind::Leads, Some(number), [term]);
                 self.trigger(Trigger::Elected, number);
                 self.ask_new_leader(self.hosts[number].node);
             }
-            NodeEvent::LostLeadership { term } => {
-                self.hosts[number].own.leads = None;
-                self.log(Kind::LeadsNoMore, Some(number), [term]);
-            }
-            NodeEvent::Applied { revision, term, state_hash } => {
+            NodeEvent::LostLeadership { .. } => self.hosts[number].own.leads = None,
+            NodeEvent::Applied { revision, .. } => {
                 self.counts.applied_max = self.counts.applied_max.max(revision.0);
                 let view = &mut self.system.views[number];
                 if view.at == 0 && !view.voters.is_empty() {
@@ -437,45 +436,21 @@ impl Simulation<'_, Cluster> {
                 if !self.system.views[number].outgoing.is_empty() {
                     self.trigger(Trigger::JointCommit, number);
                 }
-                self.log(Kind::Applied, Some(number), [revision.0, term, state_hash]);
-                self.trace_decision(number, revision.0);
             }
-            NodeEvent::Restored { revision, state_hash } => {
+            NodeEvent::Restored { .. } => {
                 self.counts.restored += 1;
-                self.log(Kind::Restored, Some(number), [revision.0, state_hash]);
                 self.trigger(Trigger::Snapshot, number);
             }
-            NodeEvent::Compacted { revision } => {
-                self.log(Kind::Compacted, Some(number), [revision.0]);
-                self.trigger(Trigger::Compaction, number);
-            }
+            NodeEvent::Compacted { .. } => self.trigger(Trigger::Compaction, number),
             NodeEvent::MembershipChanged { voters, outgoing, learners } => {
-                let details = [mask(&voters), mask(&outgoing), mask(&learners)];
-                self.log(Kind::Members, Some(number), details);
                 self.trigger(Trigger::Membership, number);
                 if !outgoing.is_empty() {
                     self.trigger(Trigger::Exchange, number);
                 }
                 self.system.views[number] = Members { voters, outgoing, learners, at: 0 };
             }
-            NodeEvent::HostLost { node } => told(word!(TOLD, "host-lost"), node.0, 0),
-            NodeEvent::LeaseExpired => told(word!(TOLD, "lease-expired"), 0, 0),
-            NodeEvent::StaleAssignmentsRefused { at, got } => {
-                told(word!(TOLD, "stale-assignments-refused"), got.0, at.0);
-            }
-            NodeEvent::InvalidMessage { from, reason, count } => {
-                told(word!(TOLD, "invalid-message"), from.0, count);
-                self.on_invalid_message(number, from, &reason);
-            }
-            NodeEvent::DiskSpace { is_low, .. } => told(word!(TOLD, "disk-space"), is_low.into(), 0),
-            NodeEvent::OtherCluster { from, .. } => told(word!(TOLD, "other-cluster"), from.0, 0),
-            NodeEvent::Refused { .. } => told(word!(TOLD, "refused"), 0, 0),
-            NodeEvent::Joined => told(word!(TOLD, "joined"), 0, 0),
-            NodeEvent::ReadyToShutDown => told(word!(TOLD, "ready-to-shut-down"), 0, 0),
-            NodeEvent::LevelRaised { level } => told(word!(TOLD, "level-raised"), level.0.into(), 0),
-            NodeEvent::BelowLevel { cluster, own } => {
-                told(word!(TOLD, "below-level"), cluster.0.into(), own.0.into());
-            }
+            NodeEvent::InvalidMessage { from, reason, .. } => self.on_invalid_message(number, from, &reason),
+            _ => {}
         }
     }
 
@@ -581,8 +556,4 @@ impl Simulation<'_, Cluster> {
         host.clock.reboot(Duration::from_millis(1_500));
         self.plan_hypervisor(number);
     }
-}
-
-fn mask(nodes: &[NodeId]) -> u64 {
-    nodes.iter().fold(0, |mask, node| mask | 1_u64.checked_shl(node.0 as u32).unwrap_or(0))
 }

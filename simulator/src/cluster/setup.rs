@@ -16,6 +16,7 @@ use super::coverage::Coverage;
 use super::faulty_member::FaultyMembers;
 use super::host::{ClusterHost, Presence, private_key};
 use super::people::People;
+use super::recorder::Recorder;
 use super::{Cluster, Members, Scratch, operator, probes};
 use crate::backends::disk::{Engine, SimDisk};
 use crate::backends::hypervisor::{HostHypervisor, HypervisorFaults};
@@ -30,7 +31,12 @@ use crate::workload::Clients;
 use crate::workload::draw::ZONE;
 
 impl Cluster {
-    pub(super) fn new(scenario: &Scenario, seed: u64, faulty_backend: Option<FaultyBackend>) -> Self {
+    pub(super) fn new(
+        scenario: &Scenario,
+        seed: u64,
+        faulty_backend: Option<FaultyBackend>,
+        recorder: Recorder,
+    ) -> Self {
         let settings = settings(scenario);
         let warm = Time(scenario.run.warmup.0);
         // The first node is bootstrapped alone. It reports its members only when they change.
@@ -64,6 +70,7 @@ impl Cluster {
             decided: 0,
             last_runs: probes::LastRuns::default(),
             frozen_runs: BTreeSet::new(),
+            recorder,
             scratch: Scratch::default(),
         }
     }

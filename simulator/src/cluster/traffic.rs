@@ -378,7 +378,7 @@ impl Simulation<'_, Cluster> {
         parcels.into_iter().for_each(|parcel| self.deliver_parcel(number, parcel));
         let any = !inputs.is_empty();
         for input in inputs.drain(..) {
-            self.log(Kind::Hypervisor, Some(number), hypervisor_details(&input));
+            self.lines(number).hypervisor(&input);
             if self.is_followed(number) {
                 self.system.checkers.on_hypervisor(now, self.hosts[number].node, &input);
             }
@@ -415,15 +415,6 @@ fn is_chore(body: &Body) -> bool {
         Body::HeartbeatAck(ack) => ack.assignments.is_some(),
         Body::SnapshotChunk(_) | Body::WakeUp => true,
         _ => false,
-    }
-}
-
-fn hypervisor_details(input: &Input) -> [u64; 4] {
-    match input {
-        Input::HypervisorDone { op, result } => [u64::from(result.is_err()), op.0, 0, 0],
-        Input::HypervisorEvent { run, .. } => [word!(NEWS, "exited"), 0, run.vm.0, run.epoch.0],
-        // A hypervisor has no other input.
-        _ => [u64::MAX, 0, 0, 0],
     }
 }
 

@@ -127,14 +127,14 @@ impl<S: System> Simulation<'_, S> {
             }
             K::Isolate => {
                 let host = self.target(fault, &mut rng.target)?;
-                Some((1 << host, Some(self.cut(partitions::links_of(host, self.present())))))
+                Some((partitions::mask(&[host]), Some(self.cut(partitions::links_of(host, self.present())))))
             }
             K::Lag => self.delay_links(fault, rng),
             K::Clog => {
                 let host = self.target(fault, &mut rng.target)?;
                 let by = fix(&mut fault.by, &mut rng.effect);
                 self.links.slow_down(host, by);
-                Some((1 << host, Some(Undo::RestoreSpeed(host))))
+                Some((partitions::mask(&[host]), Some(Undo::RestoreSpeed(host))))
             }
             K::CrashAll => {
                 let hosts = self.present();
@@ -146,12 +146,12 @@ impl<S: System> Simulation<'_, S> {
                 let host = self.target(fault, &mut rng.target).filter(|host| self.hosts[*host].is_up())?;
                 self.hosts[host].paused += 1;
                 let life = self.hosts[host].life;
-                Some((1 << host, Some(Undo::ResumeProcess { host, life })))
+                Some((partitions::mask(&[host]), Some(Undo::ResumeProcess { host, life })))
             }
             K::DiskStall => {
                 let host = self.target(fault, &mut rng.target)?;
                 self.hosts[host].disk_stalled += 1;
-                Some((1 << host, Some(Undo::ResumeDisk(host))))
+                Some((partitions::mask(&[host]), Some(Undo::ResumeDisk(host))))
             }
             K::Drift => {
                 let hosts: Vec<usize> = (0..self.hosts.len()).collect();
@@ -230,7 +230,7 @@ impl<S: System> Simulation<'_, S> {
             point = fault.point;
         }
         self.arm_crash(host, point, lasts);
-        Some((1 << host, None))
+        Some((partitions::mask(&[host]), None))
     }
 
     fn cut(&mut self, links: Vec<(usize, usize)>) -> Undo<S> {

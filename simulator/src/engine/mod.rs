@@ -106,9 +106,7 @@ pub(crate) fn run<S: System>(
 
 impl<'s, S: System> Simulation<'s, S> {
     fn new(scenario: Scenario, seed: u64, system: S, sink: Option<&'s mut dyn Sink>) -> Self {
-        let links = Links::new(scenario.hosts() as usize, scenario.network.clone(), |link| {
-            Rng::new(seed, streams::LINKS | link)
-        });
+        let links = Links::new(scenario.hosts() as usize, scenario.network.clone(), seed);
         Self {
             seed,
             now: Rc::new(Cell::new(0)),

@@ -3,6 +3,7 @@
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
 
+use super::streams;
 use crate::scenario::{Chance, Network};
 
 /// The fate of a message.
@@ -24,7 +25,9 @@ pub struct Links {
     hosts: usize,
     config: Network,
     /// A random stream for each link, so that messages on one link change nothing on the others.
-    rngs: Vec<Rng>,
+    /// A thousand hosts use few of their links, so each stream begins with the first message.
+    rngs: Vec<Option<Box<Rng>>>,
+    seed: u64,
     /// A random stream for the clients of each host.
     client_rngs: Vec<Rng>,
     /// How many faults cut each link.
@@ -38,16 +41,16 @@ pub struct Links {
 }
 
 impl Links {
-    /// Links without faults. `rng` makes the random stream of each number below `hosts × (hosts +
-    /// 1)`.
+    /// Links without faults.
     #[must_use]
-    pub fn new(hosts: usize, config: Network, rng: impl Fn(u64) -> Rng) -> Self {
+    pub fn new(hosts: usize, config: Network, seed: u64) -> Self {
         let links = hosts * hosts;
         Self {
             hosts,
             config,
-            rngs: (0..links).map(|link| rng(link as u64)).collect(),
-            client_rngs: (links..links + hosts).map(|way| rng(way as u64)).collect(),
+            rngs: vec![None; links],
+            seed,
+            client_rngs: (links..links + hosts).map(|way| stream(seed, way)).collect(),
             cuts: vec![0; links],
             slow: vec![Duration::ZERO; hosts],
             delays: vec![Duration::ZERO; links],
@@ -64,11 +67,11 @@ impl Links {
         if self.delays[link] > Duration::ZERO {
             return Fate::Arrives(self.config.latency.min + self.delays[link]);
         }
-        if self.config.loss.draw(&mut self.rngs[link]) {
+        if self.happens(self.config.loss, link) {
             return Fate::Lost;
         }
         let first = self.delay(from, to);
-        if self.config.duplication.draw(&mut self.rngs[link]) {
+        if self.happens(self.config.duplication, link) {
             Fate::Twice(first, self.delay(from, to))
         } else {
             Fate::Arrives(first)
@@ -91,7 +94,7 @@ impl Links {
 
     /// Draws whether this message goes through the codec.
     pub fn encodes(&mut self, from: usize, to: usize) -> bool {
-        self.config.encode.draw(&mut self.rngs[from * self.hosts + to])
+        self.happens(self.config.encode, from * self.hosts + to)
     }
 
     /// Cuts a link. Several faults may cut the same one.
@@ -137,14 +140,23 @@ impl Links {
         self.slow.fill(Duration::ZERO);
     }
 
+    fn happens(&mut self, chance: Chance, link: usize) -> bool {
+        chance.draw(self.rngs[link].get_or_insert_with(|| Box::new(stream(self.seed, link))))
+    }
+
     fn delay(&mut self, from: usize, to: usize) -> Duration {
-        let rng = &mut self.rngs[from * self.hosts + to];
+        let link = from * self.hosts + to;
+        let rng = self.rngs[link].get_or_insert_with(|| Box::new(stream(self.seed, link)));
         let mut delay = self.config.latency.draw(rng) + self.slow[from] + self.slow[to];
         if self.config.reordering.draw(rng) {
             delay = delay + self.config.reordering_delay.draw(rng);
         }
         delay
     }
+}
+
+fn stream(seed: u64, link: usize) -> Rng {
+    Rng::new(seed, streams::LINKS | link as u64)
 }
 
 /// How long work on this many bytes takes. A speed of 0 means no limit.
@@ -161,7 +173,7 @@ mod tests {
     #[test]
     fn messages_share_the_bandwidth_of_their_host() {
         let config = Network { bytes_per_second: 1_000, ..Network::default() };
-        let mut links = Links::new(2, config, |link| Rng::new(7, link));
+        let mut links = Links::new(2, config, 7);
         let now = 5_000_000_000;
         assert_eq!(links.transfer(0, 500, now), Duration::from_millis(500));
         assert_eq!(links.transfer(0, 100, now), Duration::from_millis(600));
@@ -175,7 +187,7 @@ mod tests {
         let latency = Spread::millis(1, 50);
         let (loss, reordering) = (Chance::one_in(2), Chance::one_in(2));
         let config = Network { latency, loss, reordering, ..Network::default() };
-        let mut links = Links::new(2, config, |link| Rng::new(7, link));
+        let mut links = Links::new(2, config, 7);
         let (one, other) = (Duration::from_millis(300), Duration::from_millis(200));
         links.add_delay(0, 1, one);
         links.add_delay(0, 1, other);

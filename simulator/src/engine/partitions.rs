@@ -104,7 +104,7 @@ impl Partition {
             }
             FaultKind::Bridge => {
                 // The first host of the left group still reaches both groups.
-                affected = 1 << left[0];
+                affected = mask(&left[..1]);
                 left[1..].iter().for_each(|a| right.iter().for_each(|b| both(*a, *b)));
             }
             FaultKind::Ring => {
@@ -145,16 +145,16 @@ pub(super) fn delayed_links(
     (!links.is_empty()).then_some((mask(&senders), links))
 }
 
-/// Hosts as a bit mask.
+/// Hosts as a bit mask. Those beyond the first 64 are left out.
 pub(crate) fn mask(hosts: &[usize]) -> u64 {
-    hosts.iter().fold(0, |mask, host| mask | 1 << host)
+    hosts.iter().fold(0, |mask, host| mask | 1_u64.unbounded_shl(*host as u32))
 }
 
 /// The hosts that each host no longer reaches, as bit masks, in the order of the hosts.
 pub(super) fn by_host(links: &[(usize, usize)]) -> BTreeMap<usize, u64> {
     let mut cut = BTreeMap::new();
     for (from, to) in links {
-        *cut.entry(*from).or_default() |= 1 << to;
+        *cut.entry(*from).or_default() |= mask(&[*to]);
     }
     cut
 }

@@ -65,6 +65,8 @@ words! {
         OpenedBelowLevel = "open-below-the-level-refused",
         /// The cluster was healed while its members had different feature levels.
         HealedAmongVersions = "healed-among-several-versions",
+        /// A node continued from a checkpoint of its flight recorder.
+        Checkpoint = "continued-from-a-checkpoint",
     }
 }
 

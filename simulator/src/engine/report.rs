@@ -10,6 +10,7 @@ use super::run_timeout::Cancelled;
 use crate::scenario::Outcome;
 use crate::scenario::schedule::Schedule;
 use crate::trace::file::{End, RecordedViolation};
+use crate::trace::symptoms;
 use crate::trace::violation::{Subjects, Violation};
 
 /// A part of a system's interface with its group, such as `("error", "BLX-VM-001")`.
@@ -98,6 +99,11 @@ impl Report {
         let what = self.violation.as_ref().map_or_else(String::new, |violation| format!(": {violation}"));
         match self.outcome {
             Outcome::Held => "held".into(),
+            Outcome::Safety
+                if self.violation.as_ref().is_some_and(|found| found.property == symptoms::PROPERTY) =>
+            {
+                format!("LIKE THE INCIDENT{what}")
+            }
             Outcome::Safety => format!("SAFETY VIOLATED{what}"),
             Outcome::Liveness => format!("NOT RECOVERED{what}"),
             Outcome::Inconclusive => {

@@ -11,6 +11,7 @@ mod entries;
 mod faults;
 mod general;
 mod graph;
+pub mod history;
 mod levels;
 mod liveness;
 mod once;
@@ -110,8 +111,18 @@ pub fn run(
     scenario: &Scenario,
     seed: u64,
 ) -> (Report, Result<Option<Explanation>, TooLong>) {
+    rerun(|sink| subject.run(scenario, seed, sink))
+}
+
+/// The same for anything that can be run again.
+///
+/// # Errors
+/// The trace is too long.
+pub fn rerun(
+    run: impl FnOnce(Option<&mut dyn Sink>) -> Report,
+) -> (Report, Result<Option<Explanation>, TooLong>) {
     let mut bounded = Bounded(Vec::new(), 0);
-    let report = subject.run(scenario, seed, Some(&mut bounded));
+    let report = run(Some(&mut bounded));
     let Bounded(entries, lines) = bounded;
     if lines > LINES_MAX {
         return (report, Err(TooLong { lines }));

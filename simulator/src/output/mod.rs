@@ -3,6 +3,7 @@
 mod explanation;
 mod github;
 mod history;
+mod incident;
 mod json;
 mod junit;
 mod random_scenario;
@@ -14,6 +15,7 @@ mod trace_diff;
 pub use explanation::{explained, explanation, explanation_json};
 pub use github::{is_github, workflow_error};
 pub use history::{history_json, history_table};
+pub use incident::{fork_summary, incident_history, incident_summary};
 pub use json::json_of;
 pub use junit::junit;
 pub use random_scenario::drawn;

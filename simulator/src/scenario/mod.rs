@@ -27,7 +27,8 @@ pub use page::reference;
 pub use rare_events::{Buggify, RareEvent};
 pub use secrets::secrets_of;
 pub use sections::{
-    Clock, Cluster, Disk, Expect, Hypervisor, Network, Outcome, Process, Run, Storage, Swarm, Workload,
+    Clock, Cluster, Disk, Expect, Hypervisor, Network, Outcome, Process, Run, Storage, Swarm, Symptom,
+    Workload,
 };
 pub use setting::Setting;
 pub(crate) use value::words;
@@ -133,6 +134,22 @@ impl Scenario {
             let paths = file.keys(part).map(|key| format!("{part}.{key}"));
             scenario.fixed.extend(paths.filter(|path| !scenario.swarm.draw.contains(path)));
         }
+        Ok(scenario)
+    }
+
+    /// Parses a scenario whose faults are meant for a real cluster. They name its node IDs.
+    ///
+    /// # Errors
+    ///
+    /// The first error, with its place.
+    pub fn parse_for_cluster(name: &str, text: &str) -> Result<Self, FileError> {
+        let file = File::parse(name, text)?;
+        let scenario: Self = file.read("")?;
+        scenario.check_keys(&file)?;
+        let mut anonymous = scenario.clone();
+        anonymous.faults.iter_mut().for_each(|fault| (fault.node, fault.hosts) = (None, Vec::new()));
+        anonymous.cluster.spares = 1;
+        anonymous.check().map_err(|(path, problem)| file.error(&path, problem))?;
         Ok(scenario)
     }
 

@@ -43,6 +43,26 @@ words! {
     }
 }
 
+words! {
+    /// Something that an operator would notice.
+    pub enum Symptom {
+        /// A node has won an election.
+        Election = "election",
+        /// A daemon has started.
+        Restart = "restart",
+        /// A host was marked lost.
+        HostLost = "host-lost",
+        /// The lease of a host has ended.
+        LeaseEnded = "lease-ended",
+        /// The leader has found a host for a VM that had lost its own, or was waiting.
+        VmAssigned = "vm-assigned",
+        /// A host has become low on disk space.
+        LowOnSpace = "low-on-space",
+        /// A write to the store has failed.
+        WriteFailed = "write-failed",
+    }
+}
+
 #[expect(clippy::derivable_impls, reason = "the macro that defines it has no place for `#[default]`")]
 impl Default for Outcome {
     fn default() -> Self {
@@ -449,6 +469,10 @@ settings! {
         property: String = String::new(),
         /// The trace hash of the run with the scenario's own seed, in hexadecimal.
         trace: String = String::new(),
+        /// The symptoms of an incident: `election`, `restart`, `host-lost`, `lease-ended`, `vm-assigned`,
+        /// `low-on-space`, `write-failed`. A run that shows all of them after its warm-up violates the
+        /// property `symptoms`, so that it can be shrunk.
+        shows: Vec<Symptom> = Vec::new(),
     }
 }
 

@@ -8,6 +8,7 @@ mod entry;
 pub mod file;
 mod kind;
 mod page;
+pub mod symptoms;
 pub mod violation;
 pub(crate) mod wording;
 pub mod words;

@@ -7,6 +7,7 @@
 //! | `api` | the gRPC server for clients and members |
 //! | [`mailbox`] | the input queues of the node |
 //! | [`metrics`] | figures for monitoring |
+//! | [`recorder`] | the files of the flight recorder |
 //! | [`net`] | connections to other members |
 //! | [`private_network`] | connects the VMs of all hosts |
 //! | [`discovery`] | finds members through files, DNS and Tailscale |
@@ -29,5 +30,6 @@ pub mod metrics;
 pub mod net;
 #[cfg(not(madsim))]
 pub mod private_network;
+pub mod recorder;
 pub mod supervise;
 pub mod watchdog;

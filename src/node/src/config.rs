@@ -15,7 +15,7 @@ use crate::time::Duration;
 pub struct NodeConfig {
     pub id: NodeId,
     pub host: HostSpec,
-    /// The private half of the key that `host` announces.
+    /// The private half of the key that `host` announces. The node uses it only in `Context::confidentially`.
     pub private_key: PrivateKey,
     /// Members through which the node joins the cluster. Not used after that.
     pub peers: Vec<Member>,

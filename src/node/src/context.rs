@@ -1,15 +1,22 @@
 //! The context of a step, which all parts of the node can use.
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
 use crate::access::Caller;
+use crate::codec::wire::{Field, Source, append_blanked, read_message};
 use crate::config::NodeConfig;
 use crate::effects::{Effects, Event};
-use crate::ids::{NodeId, Ticket};
+use crate::ids::{NodeId, Revision, Ticket};
 use crate::invalid_messages::InvalidMessages;
 use crate::level::Level;
 use crate::member::Peer;
 use crate::message::{Body, Message};
+use crate::notes::{Note, Noted};
 use crate::probes::{Probe, Probes};
 use crate::request::Reply;
+use crate::secrets::PrivateKey;
 use crate::stored::Identity;
 use crate::time::Now;
 
@@ -32,6 +39,8 @@ pub(crate) struct Me {
     /// Messages to itself, processed before the turn ends.
     pub(crate) loopback: Vec<Message>,
     pub(crate) invalid_messages: InvalidMessages,
+    /// The recorded results for [`Context::confidentially`]. None if the node has its private key.
+    pub(crate) replayed: Option<VecDeque<Bytes>>,
 }
 
 impl Me {
@@ -47,6 +56,7 @@ impl Me {
             listed_bytes: 0,
             loopback,
             invalid_messages,
+            replayed: None,
         }
     }
 }
@@ -73,6 +83,21 @@ pub(crate) enum ReplyTo {
     Local(Ticket),
     /// To a member that forwarded a client's request.
     Member { node: NodeId, ticket: u64 },
+}
+
+checkpointed! {
+    message!(Me {
+        1 config, 2 identity, 3 process, 4 required_level, 5 cluster_level, 6 listed_bytes, 7 loopback,
+        8 invalid_messages
+    } => {
+        let (probes, replayed) = (Probes::default(), Some(VecDeque::new()));
+        Self {
+            config, identity, process, probes, required_level, cluster_level, listed_bytes, loopback,
+            invalid_messages, replayed,
+        }
+    });
+    message!(Requester { 1 caller, 2 reply_to });
+    one_of!(ReplyTo { 1 Local(ticket), 2 Member { 1 node, 2 ticket } });
 }
 
 impl Context<'_> {
@@ -137,6 +162,26 @@ impl Context<'_> {
 
     pub(crate) fn event(&mut self, event: Event) {
         self.out.events.push(event);
+    }
+
+    pub(crate) fn note(&mut self, note: Note) {
+        self.out.notes.push(Noted { at: self.now.wall, by: self.id(), revision: Revision(0), note });
+    }
+
+    /// Does work that needs the private key, or looks at the values of secrets. A record has neither, so a
+    /// replay takes the recorded result instead.
+    pub(crate) fn confidentially<T: Field + Default>(&mut self, work: impl FnOnce(&PrivateKey) -> T) -> T {
+        let source = Source::trusted(None);
+        let read =
+            |bytes: Bytes| read_message("a result", &bytes, &source, |input| T::read(input.at(1, ""))).ok();
+        let result = match &mut self.me.replayed {
+            None => work(&self.me.config.private_key),
+            Some(results) => results.pop_front().and_then(read).unwrap_or_default(),
+        };
+        let mut blanked = Vec::new();
+        append_blanked(&mut blanked, |out| result.write(1, out));
+        self.out.confidential.push(blanked.into());
+        result
     }
 
     /// Reports a message that no correct member sends. It was dropped, because an answer would not

@@ -1,10 +1,13 @@
 //! Effects of a node: what the caller has to do after a turn, and in which order.
 
+use bytes::Bytes;
+
 use crate::hypervisor::HypervisorRequest;
 use crate::ids::{ClusterId, NodeId, OpId, Revision, Ticket};
 use crate::level::Level;
 use crate::member::{Member, Peer};
 use crate::message::Message;
+use crate::notes::Noted;
 use crate::request::Reply;
 use crate::space::Space;
 use crate::stored::WriteBatch;
@@ -37,6 +40,11 @@ pub struct Effects {
     pub directory: Option<Vec<Member>>,
     /// Events for logs and checkers. The node never reads them.
     pub events: Vec<Event>,
+    /// Decisions and their causes, for people.
+    pub notes: Vec<Noted>,
+    /// The results of the node's work with its private key and with the values of secrets. They contain
+    /// neither. A [replay](crate::Node::replay_with) takes them from here.
+    pub confidential: Vec<Bytes>,
 }
 
 /// An event in a node's life, for its log.

@@ -24,6 +24,11 @@ struct Forward {
     expires: Time,
 }
 
+checkpointed! {
+    message!(Forwards { 1 pending, 2 count });
+    message!(Forward { 1 ticket, 2 leader, 3 expires });
+}
+
 impl Forwards {
     pub(crate) fn send(
         &mut self,

@@ -170,6 +170,18 @@ pub enum Exit {
     DeadlinePassed,
 }
 
+impl Exit {
+    /// The exit in words, unless the backend has given a reason.
+    pub(crate) fn or_reason(self, reason: &str) -> &str {
+        match self {
+            _ if !reason.is_empty() => reason,
+            Self::PoweredOff => "the guest powered itself off",
+            Self::Crashed => "the guest crashed",
+            Self::DeadlinePassed => "its lease ended",
+        }
+    }
+}
+
 /// The error of a failed operation.
 ///
 /// The run is not alive after an error, except after `AlreadyRunning`, `Unsupported` and

@@ -16,6 +16,10 @@ pub(crate) struct InvalidMessages {
     senders: BTreeMap<NodeId, (u64, Time)>,
 }
 
+checkpointed! {
+    message!(InvalidMessages { 1 senders });
+}
+
 impl InvalidMessages {
     /// Counts an invalid message. If a report is due, returns the number of messages since the last
     /// one.

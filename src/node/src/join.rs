@@ -48,6 +48,13 @@ pub(crate) struct Join {
     members: Vec<Member>,
 }
 
+checkpointed! {
+    message!(Join {
+        1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
+        10 repeat_after, 11 leader, 12 tries, 13 members
+    });
+}
+
 fn announce(to: NodeId, ctx: &mut Context<'_>) {
     let spec = Box::new(ctx.me.config.host.clone().announcing(ctx.level()));
     ctx.send(to, Body::Join(spec));

@@ -25,6 +25,7 @@
 //! | [`message`], [`request`], [`hypervisor`] | what a node exchanges with members, clients and VMs |
 //! | [`config`], [`stored`] | what a node opens with: its configuration and the content of its disk |
 //! | [`recovery`] | new clusters from the state of an old one |
+//! | [`record`], [`notes`] | what the flight recorder keeps: checkpoints, turns, and decisions with their causes |
 //! | [`state`], [`command`] | the replicated state, and the commands in the log that change it |
 //! | [`access`], [`key`] | who may do what, and how members recognise each other |
 //! | [`secrets`] | secrets of VMs, and who can read them |
@@ -87,9 +88,11 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#[macro_use]
+pub mod codec;
+
 pub mod access;
 mod agent;
-pub mod codec;
 pub mod command;
 pub mod config;
 mod context;
@@ -108,8 +111,10 @@ pub mod level;
 pub mod member;
 pub mod message;
 pub mod node;
+pub mod notes;
 mod open;
 pub mod probes;
+pub mod record;
 pub mod recovery;
 pub mod request;
 pub mod rng;

@@ -1,5 +1,6 @@
 //! The node. It passes inputs on to its parts and collects their effects.
 
+mod checkpoint;
 mod senders;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::key::{Credentials, NO_INVITE};
 use crate::level::Level;
 use crate::member::{Member, Peer};
 use crate::message::{Body, Message};
+use crate::notes::Note;
 use crate::open::OpenError;
 use crate::probes::{Probe, Probes};
 use crate::request::{Consistency, Request};
@@ -33,6 +35,8 @@ use senders::refuse_wrong_incarnation;
 
 /// How long a node that shuts down tries to transfer leadership.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(3);
+/// A turn that comes so long after its deadline is noted.
+const LATE: Duration = Duration::from_secs(1);
 /// How many times in one turn a message of a node to itself may cause another one.
 const LOOPBACK_ROUNDS_MAX: u32 = 16;
 
@@ -231,9 +235,18 @@ impl Node {
         ]
     }
 
+    fn set_clock(&mut self, now: Now, out: &mut Effects) {
+        let lasted = now.boot.since(self.now.boot);
+        let is_late = lasted > LATE && self.deadline().is_some_and(|due| now.boot.since(due) > LATE);
+        self.now = Now { boot: self.now.boot.max(now.boot), wall: now.wall };
+        if is_late && !self.fresh {
+            Context { now: self.now, me: &mut self.me, out }.note(Note::StoodStill { lasted });
+        }
+    }
+
     /// Processes one input.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Effects) {
-        self.now = Now { boot: self.now.boot.max(now.boot), wall: now.wall };
+        self.set_clock(now, out);
         if self.me.required_level.is_some() {
             return;
         }
@@ -266,7 +279,7 @@ impl Node {
     }
 
     fn settle_turn(&mut self, now: Now, out: &mut Effects) {
-        self.now = Now { boot: self.now.boot.max(now.boot), wall: now.wall };
+        self.set_clock(now, out);
         self.fresh = false;
         let leader = self.leader();
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
@@ -282,6 +295,9 @@ impl Node {
             let ctx = &mut Context { now: self.now, me: &mut self.me, out };
             self.controller.settle(ctx);
             if self.join.is_member(ctx.me) || self.agent.must_end_runs() {
+                if let Some(silent_for) = self.agent.silence_at_lease_end(ctx.now.boot) {
+                    self.controller.note_missing_votes(silent_for, ctx);
+                }
                 self.agent.advance(self.controller.leader(), ctx);
             }
             let messages = std::mem::take(&mut self.me.loopback);

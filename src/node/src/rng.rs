@@ -10,6 +10,25 @@ use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 #[derive(Clone, Debug)]
 pub struct Rng(ChaCha8Rng);
 
+checkpointed! {
+    impl MessageFields for Rng {
+        fn write_fields(&self, out: &mut Output) {
+            let seed = &crate::key::Key(self.0.get_seed());
+            let (stream, position) = (&self.0.get_stream(), &(self.0.get_word_pos() as u64));
+            write_fields!(out; 1 seed, 2 stream, 3 position);
+        }
+
+        fn read_fields(input: &mut Input<'_>) -> Decoded<Self> {
+            read_fields!(input, "Rng"; 1 seed, 2 stream, 3 position);
+            let (crate::key::Key(seed), position): (_, u64) = (seed, position);
+            let mut rng = ChaCha8Rng::from_seed(seed);
+            rng.set_stream(stream);
+            rng.set_word_pos(position.into());
+            Ok(Self(rng))
+        }
+    }
+}
+
 impl Rng {
     #[must_use]
     pub fn new(seed: u64, stream: u64) -> Self {

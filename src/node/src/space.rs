@@ -26,7 +26,13 @@ impl Space {
     /// low.
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
-        self.free < (self.total / 20).min(5 << 30)
+        self.free < self.nearly_full_below()
+    }
+
+    /// The free bytes below which it is nearly full.
+    #[must_use]
+    pub fn nearly_full_below(self) -> u64 {
+        (self.total / 20).min(5 << 30)
     }
 }
 

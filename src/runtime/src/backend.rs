@@ -7,13 +7,18 @@ use blixard_node::ids::{NodeId, OpId};
 use blixard_node::member::{Member, Peer};
 use blixard_node::message::Message;
 use blixard_node::stored::{Stored, WriteBatch};
-use blixard_node::time::Now;
+use blixard_node::time::{Now, Time};
 
 /// The clocks of the host.
 pub trait Clock {
     /// Reads both clocks. The boot-time clock never goes back within a process, and includes the
     /// time that the host was suspended.
     fn now(&self) -> Now;
+
+    /// Reads the boot-time clock alone.
+    fn boot(&self) -> Time {
+        self.now().boot
+    }
 }
 
 /// Messages to other nodes. [`AddressBook`](crate::AddressBook) keeps their addresses.

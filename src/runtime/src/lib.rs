@@ -12,6 +12,7 @@
 //! | [`RedbDisk`] | the disk of the daemon, in one redb file |
 //! | [`MemoryDisk`] | a disk for tests |
 //! | [`AddressBook`] | the addresses of other nodes, for implementations of [`Network`] |
+//! | [`record`] | the files of the flight recorder |
 //! | [`conformance`], [`hypervisor_conformance`] | test suites for any [`Disk`] and any [`Hypervisor`] |
 //!
 //! This crate has no async code, threads, sockets or clocks. Only `store/file.rs` opens files.
@@ -91,6 +92,7 @@ pub mod backend;
 pub mod conformance;
 pub mod hypervisor_conformance;
 pub mod memory;
+pub mod record;
 pub mod store;
 pub mod turn;
 
@@ -98,4 +100,4 @@ pub use address_book::{Address, AddressBook, Route};
 pub use backend::{Clock, Disk, DiskError, Hypervisor, Network};
 pub use memory::MemoryDisk;
 pub use store::RedbDisk;
-pub use turn::{Fatal, Runtime, TURN_INPUTS_MAX, Turn};
+pub use turn::{Fatal, Runtime, TURN_INPUTS_MAX, Turn, run_turn};

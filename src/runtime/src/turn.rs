@@ -10,12 +10,15 @@
 use std::collections::VecDeque;
 use std::task::Poll;
 
+use blixard_node::codec::CodecError;
 use blixard_node::config::NodeConfig;
 use blixard_node::effects::{Effects, Event};
 use blixard_node::ids::Ticket;
 use blixard_node::input::Input;
+use blixard_node::notes::Noted;
+use blixard_node::record::{Checkpoint, Digester, Frame};
 use blixard_node::request::Reply;
-use blixard_node::time::Time;
+use blixard_node::time::{Now, Time};
 use blixard_node::{Node, OpenError};
 
 use crate::backend::{Clock, Disk, DiskError, Hypervisor, Network};
@@ -58,6 +61,19 @@ pub struct Runtime<C, N, D, H> {
     writing: bool,
     replies: Vec<(Ticket, Reply)>,
     events: Vec<Event>,
+    turns: u64,
+    /// The encoded frames that nobody has taken yet. None unless the runtime records.
+    tape: Option<Vec<u8>>,
+    digester: Digester,
+}
+
+/// The node's part of a turn. A replay calls it too.
+pub fn run_turn(node: &mut Node, now: Now, inputs: impl IntoIterator<Item = Input>, out: &mut Effects) {
+    if node.deadline().is_some_and(|deadline| deadline <= now.boot) {
+        node.step(now, Input::Wake, out);
+    }
+    inputs.into_iter().for_each(|input| node.step(now, input, out));
+    node.settle(now, out);
 }
 
 impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
@@ -69,18 +85,23 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
         config: NodeConfig,
         seed: u64,
         clock: C,
-        mut network: N,
+        network: N,
         mut disk: D,
         hypervisor: H,
     ) -> Result<Self, Fatal> {
         let stored = disk.load()?;
         let node = Node::open(config, seed, stored, clock.now())?;
+        Ok(Self::around(node, clock, network, disk, hypervisor))
+    }
+
+    /// Runs a node that exists already. The disk must have its content.
+    pub fn around(node: Node, clock: C, mut network: N, disk: D, hypervisor: H) -> Self {
         // The node only reports changes of the directory, not the members that it has read from its disk.
         let members = node.members();
         if !members.is_empty() {
             network.directory(members);
         }
-        Ok(Self {
+        Self {
             node,
             clock,
             network,
@@ -91,7 +112,10 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
             writing: false,
             replies: Vec::new(),
             events: Vec::new(),
-        })
+            turns: 0,
+            tape: None,
+            digester: Digester::default(),
+        }
     }
 
     /// The node, read only.
@@ -149,6 +173,29 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
         self.events.drain(..)
     }
 
+    /// The notes of the newest turn.
+    pub fn notes(&self) -> &[Noted] {
+        &self.effects.notes
+    }
+
+    /// Takes a [checkpoint](Node::checkpoint), and records all turns from now on. Take the [tape](Self::tape)
+    /// before. Returns None while a checkpoint is not possible.
+    ///
+    /// # Errors
+    /// As [`Node::checkpoint`].
+    pub fn checkpoint(&mut self, now: Now) -> Result<Option<Checkpoint>, CodecError> {
+        let checkpoint = if self.writing { None } else { self.node.checkpoint(self.turns, now)? };
+        if checkpoint.is_some() {
+            self.tape.get_or_insert_default().clear();
+        }
+        Ok(checkpoint)
+    }
+
+    /// The recorded [frames](Frame). The caller has to remove them, or to end the recording with None.
+    pub fn tape(&mut self) -> &mut Option<Vec<u8>> {
+        &mut self.tape
+    }
+
     /// Runs a turn, or completes the turn whose write is under way.
     ///
     /// # Errors
@@ -169,7 +216,7 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
         if self.writing {
             match self.disk.poll() {
                 Poll::Pending => return Ok(Turn::Writing),
-                Poll::Ready(result) => result?,
+                Poll::Ready(result) => self.record_write(result)?,
             }
             self.writing = false;
         }
@@ -179,19 +226,34 @@ impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Runtime<C, N, D, H> {
 
     fn step_inputs(&mut self) -> bool {
         let now = self.clock.now();
-        let due = self.node.deadline().is_some_and(|deadline| deadline <= now.boot);
-        if self.inbox.is_empty() && !due {
+        if self.inbox.is_empty() && self.node.deadline().is_none_or(|deadline| now.boot < deadline) {
             return false;
         }
-        if due {
-            self.node.step(now, Input::Wake, &mut self.effects);
-        }
+        self.turns += 1;
+        self.effects.notes.clear();
+        self.effects.confidential.clear();
         let count = self.inbox.len().min(TURN_INPUTS_MAX);
-        for input in self.inbox.drain(..count) {
-            self.node.step(now, input, &mut self.effects);
+        // First, so that the record has the turn in which the node panics.
+        if let Some(tape) = &mut self.tape {
+            Frame::write_began(tape, now, self.inbox.range(..count));
         }
-        self.node.settle(now, &mut self.effects);
+        run_turn(&mut self.node, now, self.inbox.drain(..count), &mut self.effects);
+        if let Some(tape) = &mut self.tape {
+            let effects = self.digester.digests(&self.effects);
+            Frame::Ended { confidential: std::mem::take(&mut self.effects.confidential), effects }
+                .write(tape);
+        }
         true
+    }
+
+    fn record_write(&mut self, result: Result<(), DiskError>) -> Result<(), DiskError> {
+        if let Some(tape) = &mut self.tape {
+            let at = self.clock.boot();
+            let failed =
+                |error: &DiskError| Frame::Failed { is_full: matches!(error, DiskError::Full { .. }) };
+            result.as_ref().map_or_else(failed, |()| Frame::Written { at }).write(tape);
+        }
+        result
     }
 
     fn release(&mut self) {

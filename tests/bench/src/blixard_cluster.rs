@@ -24,12 +24,12 @@ pub(crate) struct Blixard {
 }
 
 impl Blixard {
-    pub(crate) async fn start(binary: &Path, folder: &Path) -> Result<Self> {
+    pub(crate) async fn start(binary: &Path, folder: &Path, options: &[String]) -> Result<Self> {
         let (folder, addresses) = (TempDir::new_in(folder)?, free_addresses(MEMBERS)?);
         let start = |id: usize, more: &[&str]| {
             let mut command = Command::new(binary);
             command.args(["node", "--id", &id.to_string(), "--bind", &addresses[id - 1]]).args(more);
-            command.arg("--data-dir").arg(folder.path().join(id.to_string()));
+            command.arg("--data-dir").arg(folder.path().join(id.to_string())).args(options);
             Process::start(command, &addresses[id - 1], &folder.path().join(format!("{id}.log")))
         };
         let mut members = vec![start(1, &[])?];

@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Compare with another build of Blixard instead of etcd
     #[arg(long)]
     against: Option<PathBuf>,
+    /// An option for the daemons of the other build, such as --no-record
+    #[arg(long, requires = "against", allow_hyphen_values = true)]
+    against_option: Vec<String>,
     /// A folder on the disk to measure
     #[arg(long)]
     folder: PathBuf,
@@ -64,9 +67,12 @@ enum Part {
 
 pub(crate) async fn run(args: &Args) -> Result<()> {
     for part in &args.parts {
-        let own = Blixard::start(&args.blixard, &args.folder).await?;
+        let own = Blixard::start(&args.blixard, &args.folder, &[]).await?;
         match &args.against {
-            Some(other) => compare(args, *part, own, Blixard::start(other, &args.folder).await?).await?,
+            Some(other) => {
+                let other = Blixard::start(other, &args.folder, &args.against_option).await?;
+                compare(args, *part, own, other).await?;
+            }
             None => compare(args, *part, own, Etcd::start(&args.etcd, &args.folder).await?).await?,
         }
     }
@@ -148,7 +154,7 @@ async fn compare_load(
         ratios.sort_by(|a, b| a[figure].total_cmp(&b[figure]));
         ratios[ratios.len() / 2][figure]
     });
-    println!("{:?}, {} clients, median ratios: speed {speed:.2}, p99 {p99:.2}, CPU {cpu:.2}", cell.0, cell.1);
+    println!("{:?}, {} clients, median ratios: speed {speed:.3}, p99 {p99:.2}, CPU {cpu:.3}", cell.0, cell.1);
     Ok(())
 }
 

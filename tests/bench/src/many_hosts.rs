@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::sleep;
 
 use crate::blixard_cluster::{Blixard, invite, start_vm, status};
-use crate::system::{MEMBERS, PAUSE, System as _, eventually};
+use crate::system::{MEMBERS, PAUSE, System as _, eventually, name};
 use crate::worker::{self, Totals};
 use crate::{Result, comparison, load};
 
@@ -31,7 +32,7 @@ pub(crate) struct Args {
     #[arg(long)]
     folder: PathBuf,
     /// The sizes of the clusters
-    #[arg(long, value_delimiter = ',', default_value = "100,1000", value_parser = 20..=1_000)]
+    #[arg(long, value_delimiter = ',', default_value = "10,100,1000", value_parser = 10..=1_000)]
     pub(crate) hosts: Vec<i64>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     let (hosts, totals) = (hosts as usize, Arc::<Totals>::default());
-    let mut cluster = Blixard::start(&args.blixard, &args.folder).await?;
+    let mut cluster = Blixard::start(&args.blixard, &args.folder, &[]).await?;
     println!("{hosts} hosts joined in {:.1?}", join(&cluster, hosts, &totals).await?);
     let vms = hosts * VMS_PER_HOST;
     println!(
@@ -56,6 +57,18 @@ pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
     sleep(Duration::from_secs(5)).await;
     measure_idle(&mut cluster).await?;
     println!("  leases that ended: {}", totals.late_leases.load(Relaxed));
+    let (server, vm) = (cluster.members()[0].address.clone(), name(0));
+    for line in [format!("why {vm}"), "why cluster".into(), format!("what-if --lose {hosts}")] {
+        let mut command = Command::new(&args.blixard);
+        command.args(line.split(' ')).args(["--server", &server]);
+        // The workers need this thread.
+        let began = Instant::now();
+        let output = tokio::task::spawn_blocking(move || command.output()).await??;
+        let said =
+            String::from_utf8_lossy(if output.stdout.is_empty() { &output.stderr } else { &output.stdout });
+        let heading = said.lines().rfind(|line| line.ends_with(':')).unwrap_or(&said);
+        println!("  {line}: {:.2?}, {}: {heading}", began.elapsed(), output.status);
+    }
     Ok(())
 }
 

@@ -33,7 +33,7 @@ pub(crate) async fn start(invite: Invite, totals: Arc<Totals>) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let host = HostSpec {
         address: listener.local_addr()?.to_string(),
-        capacity: Resources { vcpus: 128, memory_mib: 128 * 64 },
+        capacity: Resources { vcpus: 256, memory_mib: 256 * 64 },
         labels: [(format!("hypervisor.{HYPERVISOR}"), "true".into())].into(),
     };
     let id = invite.node;
@@ -49,6 +49,7 @@ pub(crate) async fn start(invite: Invite, totals: Arc<Totals>) -> Result<()> {
         disk_thread: false,
     };
     let parts = Parts {
+        recorder: None,
         clock: HostClock,
         open_disk: || Ok(MemoryDisk::default()),
         open_hypervisor: |sink| Ok(InstantVms { sink, runs: BTreeSet::new(), deadline: None, totals }),

@@ -14,7 +14,7 @@ const ALLOWED: [(&str, &[&str]); 11] = [
     ("blixard-proto", &["blixard-node"]),
     ("blixard-toml", &[]),
     ("blixard-sim", &["blixard-node", "blixard-runtime", "blixard-toml"]),
-    ("blixard", &["blixard-node", "blixard-runtime", "blixard-proto", "blixard-toml"]),
+    ("blixard", &["blixard-node", "blixard-runtime", "blixard-proto", "blixard-sim", "blixard-toml"]),
     ("xtask", &["blixard-sim"]),
     ("replicated-counter", &["blixard-sim"]),
     ("blixard-bench", &["blixard", "blixard-node", "blixard-proto", "blixard-runtime"]),

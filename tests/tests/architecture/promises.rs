@@ -86,6 +86,7 @@ fn each_setting_has_a_promise() {
         "src/blixard/src/cli/dashboard_port.rs",
         "src/blixard/src/cli/image_store_args.rs",
         "src/blixard/src/cli/metrics_port.rs",
+        "src/blixard/src/cli/record_args.rs",
     ]
     .map(read)
     .concat();

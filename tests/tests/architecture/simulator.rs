@@ -7,7 +7,7 @@ use crate::root;
 use crate::tree::{files, from_root};
 
 /// Each module with the modules it may import.
-const ARROWS: [(&str, &[&str]); 15] = [
+const ARROWS: [(&str, &[&str]); 17] = [
     ("faulty_backend", &["scenario"]),
     ("scenario", &[]),
     ("trace", &["scenario"]),
@@ -19,7 +19,9 @@ const ARROWS: [(&str, &[&str]); 15] = [
     ("custom_node", &["scenario", "trace", "engine", "workload", "checkers"]),
     ("runner", &["scenario", "trace", "engine"]),
     ("explain", &["scenario", "trace", "engine"]),
-    ("output", &["scenario", "trace", "engine", "runner", "explain"]),
+    ("forecast", &["scenario", "trace", "engine", "explain"]),
+    ("incident", &["scenario", "trace", "engine", "backends", "checkers", "cluster", "forecast"]),
+    ("output", &["scenario", "trace", "engine", "runner", "explain", "incident"]),
     ("report", &["trace", "engine", "output"]),
     ("exhaustive", &["engine"]),
     ("cli", &[]),

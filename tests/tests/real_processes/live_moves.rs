@@ -87,7 +87,9 @@ async fn guest_survives_if_a_daemon_is_killed_during_its_move() {
         || runs(&folder).into_iter().find(|(host, run)| *host == 2 && !run.join("exit.json").exists());
     for killed in [2, 1] {
         run(&cluster, &["vm", "move", "db", "--to", "2", "--live", "--no-wait"]).unwrap();
-        until("member 2 receives it", || receiver().is_some()).await;
+        // Before it has started a supervisor, a restart of member 2 does not disturb the move.
+        let receives = || receiver().is_some() && cluster.logged(2).contains("started supervisor");
+        until("member 2 receives it", receives).await;
         cluster.kill(killed);
         cluster.start(killed);
         cluster.until("all members are healthy", all_well).await;

@@ -15,7 +15,7 @@ use super::cluster::Cluster;
 pub(crate) struct Person<'a> {
     cluster: &'a Cluster,
     uid: u32,
-    home: PathBuf,
+    pub(crate) home: PathBuf,
 }
 
 impl<'a> Person<'a> {

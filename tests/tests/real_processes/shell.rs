@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use blixard_tests::binary::blixard;
+use blixard_tests::binary::{blixard, simulator};
 
 use super::cluster::Cluster;
 
@@ -26,6 +26,12 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn check(&self, line: &str, exit: i32, part: &str) -> String {
         check(&mut self.typed(line), exit, part)
+    }
+
+    /// The same for a command of the simulator.
+    #[track_caller]
+    pub(crate) fn check_simulator(&self, line: &str, exit: i32, part: &str) -> String {
+        check(Command::new(simulator()).args(line.split(' ')).current_dir(self.folder()), exit, part)
     }
 }
 

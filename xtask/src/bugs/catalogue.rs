@@ -32,6 +32,9 @@ pub(super) struct Bug {
     /// Whether no search has found it yet. It counts in the score, but does not fail the command.
     #[serde(default)]
     pub(super) missed: bool,
+    /// The replay of an incident of real daemons finds it too.
+    #[serde(default)]
+    pub(super) recorded: bool,
     /// For a bug of the daemon, outside the simulated node: the arguments of `cargo test` for the
     /// test that must fail.
     pub(super) test: Option<String>,
@@ -191,6 +194,7 @@ mod tests {
             missed: false,
             guided: false,
             source: None,
+            recorded: false,
             test: None,
             edit: vec![edit],
             explanation: None,

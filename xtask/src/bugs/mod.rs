@@ -3,6 +3,7 @@
 mod catalogue;
 mod cpu_limit;
 mod daemon;
+mod records;
 mod search;
 mod simulator;
 mod table;
@@ -25,6 +26,9 @@ pub(crate) struct Args {
     /// Search for the bugs of the daemon, which its tests must find, not the simulator.
     #[arg(long, conflicts_with = "bug")]
     daemon: bool,
+    /// Search in the records of real clusters, for the bugs that are marked `recorded`. Needs root.
+    #[arg(long, conflicts_with = "daemon")]
+    records: bool,
     /// Leave out the bugs that take longest to find.
     #[arg(long, conflicts_with = "bug")]
     quick: bool,
@@ -73,6 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     let catalogue = catalogue::read(root)?;
     let mut bugs = chosen(&catalogue, &args.bug)?;
     bugs.retain(|bug| !(args.quick && bug.slow));
+    bugs.retain(|bug| bug.recorded || !args.records || !args.bug.is_empty());
     bugs.retain(|bug| args.area.as_ref().is_none_or(|area| *area == bug.area));
     if bugs.is_empty() {
         return Err("no bug is in this area. Run \"cargo xtask bugs --list\" to see all bugs.".into());
@@ -92,7 +97,11 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     }
     // Includes all bugs, so the build can be used again for other bugs.
     let simulated: Vec<Bug> = catalogue.iter().filter(|bug| bug.test.is_none()).cloned().collect();
-    let simulator = Simulator::build(root, &work, &simulated)?;
+    let copy = simulator::with_bugs(root, &work, &simulated)?;
+    if args.records {
+        return records::search(root, &copy, &bugs);
+    }
+    let simulator = Simulator::build(&copy)?;
     let shrink = Shrink { time: args.shrink_time.clone(), folder: work.join("shrunk") };
     let plan = Plan {
         from: args.from,

@@ -13,10 +13,10 @@ use super::catalogue::{self, Bug};
 use crate::instrumented::Copy;
 
 /// Profile of `Cargo.toml` that it is built with.
-const PROFILE: &str = "injected";
+pub(super) const PROFILE: &str = "injected";
 
 /// Environment variable that names the bug that is on.
-const VARIABLE: &str = "BLIXARD_BUG";
+pub(super) const VARIABLE: &str = "BLIXARD_BUG";
 
 /// A built simulator. No bug is on unless a call names one.
 #[derive(Debug)]
@@ -63,26 +63,30 @@ pub(super) struct Shrunk {
     file: PathBuf,
 }
 
+/// A copy of the checkout at `root`, below `work`, to which the edits of all `bugs` are applied.
+pub(super) fn with_bugs(root: &Path, work: &Path, bugs: &[Bug]) -> Result<Copy, String> {
+    let copy = Copy::new(root, work);
+    let mut sources = catalogue::edited(bugs, |file| copy.original(file))?;
+    let crates: BTreeSet<String> =
+        sources.keys().filter_map(|file| Some(file.split_once("/src/")?.0.to_owned())).collect();
+    let names: BTreeSet<&str> =
+        bugs.iter().filter(|bug| !bug.edit.is_empty()).map(|bug| bug.name.as_str()).collect();
+    for folder in crates {
+        let lib = format!("{folder}/src/lib.rs");
+        let text = sources.remove(&lib).map_or_else(|| copy.original(&lib), Ok)?;
+        sources.insert(lib, format!("{text}\nmod injected;\n"));
+        sources.insert(format!("{folder}/src/injected.rs"), switch(&names));
+    }
+    copy.refresh(&sources.keys().map(Path::new).collect())?;
+    for (file, text) in &sources {
+        copy.write(file, text)?;
+    }
+    Ok(copy)
+}
+
 impl Simulator {
-    /// Builds it below `work`, from a copy of the checkout at `root` to which all edits of the
-    /// catalogue are applied.
-    pub(super) fn build(root: &Path, work: &Path, bugs: &[Bug]) -> Result<Self, String> {
-        let copy = Copy::new(root, work);
-        let mut sources = catalogue::edited(bugs, |file| copy.original(file))?;
-        let crates: BTreeSet<String> =
-            sources.keys().filter_map(|file| Some(file.split_once("/src/")?.0.to_owned())).collect();
-        let names: BTreeSet<&str> =
-            bugs.iter().filter(|bug| !bug.edit.is_empty()).map(|bug| bug.name.as_str()).collect();
-        for folder in crates {
-            let lib = format!("{folder}/src/lib.rs");
-            let text = sources.remove(&lib).map_or_else(|| copy.original(&lib), Ok)?;
-            sources.insert(lib, format!("{text}\nmod injected;\n"));
-            sources.insert(format!("{folder}/src/injected.rs"), switch(&names));
-        }
-        copy.refresh(&sources.keys().map(Path::new).collect())?;
-        for (file, text) in &sources {
-            copy.write(file, text)?;
-        }
+    /// Builds it from the result of [`with_bugs`].
+    pub(super) fn build(copy: &Copy) -> Result<Self, String> {
         let built = copy.programs(PROFILE, &["build", "-p", "blixard-sim", "--bin", "blixard-sim"]);
         let built =
             built.map_err(|why| format!("the copy in {} does not build:\n{why}", copy.tree().display()))?;

@@ -16,7 +16,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    pub(super) fn in_batch(batch: &WriteBatch) -> Self {
+    pub(crate) fn in_batch(batch: &WriteBatch) -> Self {
         let entries = batch.append.first().zip(batch.append.last());
         Self {
             hard_state: batch.hard_state,
@@ -27,7 +27,7 @@ impl Contents {
     }
 
     /// The summary of a disk's whole content.
-    pub(super) fn on_disk(stored: &Stored) -> Self {
+    pub(crate) fn on_disk(stored: &Stored) -> Self {
         let entries = stored.entries.first().zip(stored.entries.last());
         Self {
             hard_state: Some(stored.hard_state),

@@ -152,7 +152,7 @@ pub enum Order {
 
 impl Order {
     /// The request and its run.
-    pub(super) fn of(request: &HypervisorRequest) -> Option<(Self, Option<Run>)> {
+    pub(crate) fn of(request: &HypervisorRequest) -> Option<(Self, Option<Run>)> {
         use HypervisorRequest as R;
         Some(match request {
             R::Prepare { run, .. } => (Self::Prepare, Some(*run)),

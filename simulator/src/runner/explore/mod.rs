@@ -150,6 +150,7 @@ impl Search {
                         outcome,
                         property: property.into(),
                         trace: format!("{:016x}", report.trace_hash),
+                        ..Expect::default()
                     };
                     return Some(Found { scenario: Scenario { expect, ..parsed(&scenario) }, report });
                 }

@@ -170,6 +170,7 @@ impl Shrunk {
                 outcome: self.report.outcome,
                 property: violation.property.into(),
                 trace: format!("{:016x}", self.report.trace_hash),
+                shows: std::mem::take(&mut scenario.expect.shows),
             };
         }
     }

@@ -51,7 +51,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 enum Method {
     /// It may have a long answer, or a stream of them. While an answer is made, it is in memory in several forms.
     Long(u32),
-    /// It reads a VM, which is nearly always small. A large one is refused if there is no room for it.
+    /// It reads a VM or notes, which are nearly always small. A large answer is refused if there is no room for it.
     Get,
     Short,
 }
@@ -61,7 +61,7 @@ impl Method {
         match path.rsplit('/').next().unwrap_or_default() {
             "List" | "Changes" | "Backup" => Self::Long(4 << 20),
             "Status" => Self::Long(1 << 20),
-            "Get" => Self::Get,
+            "Get" | "Notes" => Self::Get,
             _ => Self::Short,
         }
     }

@@ -24,6 +24,7 @@ use tonic::server::NamedService;
 use tower::Service;
 
 use super::access;
+use super::pace::Pace;
 use super::peer::Room;
 use crate::net::{Origin, Peers};
 
@@ -50,7 +51,7 @@ const HEAD_LEN: usize = 5;
 struct Budgets {
     small: Arc<Semaphore>,
     large: Arc<Semaphore>,
-    strangers: Arc<Semaphore>,
+    strangers: (Arc<Semaphore>, Arc<Pace>),
 }
 
 /// The `PeerService`, whose messages use a budget.
@@ -67,7 +68,7 @@ impl<S> Budgeted<S> {
         let budgets = Budgets {
             small: budget(SMALL_BYTES_MAX),
             large: budget(LARGE_BYTES_MAX),
-            strangers: budget(STRANGERS_BYTES_MAX),
+            strangers: (budget(STRANGERS_BYTES_MAX), Arc::default()),
         };
         Self { service, peers, budgets }
     }
@@ -99,7 +100,7 @@ where
             let reason = "a node needs one stream only";
             return Box::pin(async move { Ok(Status::resource_exhausted(reason).into_http()) });
         }
-        let room = Room::new(Arc::clone(&self.budgets.strangers));
+        let room = Room::new(self.budgets.strangers.clone());
         request.extensions_mut().insert(room.clone());
         let (peers, budgets) = (self.peers.clone(), self.budgets.clone());
         let request = request.map(|body| {
@@ -271,7 +272,11 @@ mod tests {
 
     fn budgets() -> Budgets {
         let budget = |len| Arc::new(Semaphore::new(len));
-        Budgets { small: budget(100), large: budget(SMALL_LEN_MAX + 10), strangers: budget(9) }
+        Budgets {
+            small: budget(100),
+            large: budget(SMALL_LEN_MAX + 10),
+            strangers: (budget(9), Arc::default()),
+        }
     }
 
     fn message(len: usize) -> Vec<u8> {
@@ -294,7 +299,7 @@ mod tests {
             assert!(passed.iter().all(|part| part.len() <= 7));
         }
         assert_eq!(budgets.small.available_permits(), 10, "only the newest message has room");
-        assert!(room.take(0).await.is_some());
+        assert!(room.take(0, Default::default()).await.is_some());
         assert_eq!(budgets.small.available_permits(), 100);
     }
 
@@ -310,7 +315,7 @@ mod tests {
         assert!(first_body.frame().await.is_some());
         let waits = tokio::time::timeout(Duration::from_secs(1), second_body.frame()).await;
         assert!(waits.is_err(), "half of the first message has arrived, and there is room for it only");
-        drop(first_room.take(0).await);
+        drop(first_room.take(0, Default::default()).await);
         assert!(second_body.frame().await.unwrap().is_ok());
         second_body.frame().await.unwrap().unwrap();
         let late = second_body.frame().await.unwrap().unwrap_err();

@@ -16,8 +16,11 @@ mod images;
 #[cfg(not(madsim))]
 mod messages;
 pub(crate) mod metrics;
+mod pace;
 mod peer;
 mod people;
+#[cfg(not(madsim))]
+mod record;
 mod refusals;
 mod sessions;
 #[cfg(not(madsim))]
@@ -50,6 +53,7 @@ use crate::hypervisor::image_store::Store;
 use crate::hypervisor::run_dir::StateDir;
 use crate::mailbox::NodeHandle;
 use crate::net::{AnyError, Connect, KeyPair, Peers, Router};
+use crate::recorder::Recorder;
 #[cfg(not(madsim))]
 use budget::Budgeted;
 #[cfg(not(madsim))]
@@ -80,6 +84,8 @@ pub(crate) struct Shared {
     images: images::Images,
     #[cfg(not(madsim))]
     volumes: volumes::Volumes,
+    #[cfg(not(madsim))]
+    records: record::Records,
 }
 
 /// The number of calls in one connection.
@@ -122,11 +128,11 @@ impl Services {
         seed: u64,
         node: NodeHandle,
         peers: Peers,
-        (runs, images): (Option<StateDir>, Option<Arc<Store>>),
+        (runs, images, recorder): (Option<StateDir>, Option<Arc<Store>>, Option<Recorder>),
         (connect, key): (Connect, Option<Arc<KeyPair>>),
     ) -> Self {
         #[cfg(madsim)]
-        drop((runs, images, connect));
+        drop((runs, images, recorder, connect));
         Self(Arc::new(Shared {
             me,
             node,
@@ -139,6 +145,8 @@ impl Services {
             backups: Arc::new(Semaphore::new(backup::BACKUPS_MAX)),
             #[cfg(not(madsim))]
             volumes: volumes::Volumes::new(me, runs.clone()),
+            #[cfg(not(madsim))]
+            records: record::Records::new(recorder),
             #[cfg(not(madsim))]
             images: images::Images::new(images),
             #[cfg(not(madsim))]
@@ -166,6 +174,7 @@ impl Services {
                 .add_service(InterceptedService::new(Budgeted::new(people, &budgets), access::known(&self)))
                 .add_service(messages::Budgeted::new(peers, self.peers.clone())),
             self,
+            &budgets,
         )?;
         Ok(router)
     }
@@ -203,7 +212,11 @@ impl Api {
 
     /// Refuses a caller whose role is below `needs`. For what the node does not decide.
     async fn require(&self, needs: UserRole) -> Result<(), Status> {
-        let (name, role) = self.identity(Consistency::Linearizable).await?;
+        self.require_as_of(needs, Consistency::Linearizable).await
+    }
+
+    async fn require_as_of(&self, needs: UserRole, consistency: Consistency) -> Result<(), Status> {
+        let (name, role) = self.identity(consistency).await?;
         if role >= needs {
             return Ok(());
         }
@@ -263,11 +276,16 @@ fn server() -> tonic::transport::Server {
     server
 }
 
-/// Adds the services for guests, images, volumes, health checks and reflection.
+/// Adds the services for guests, images, volumes, records, health checks and reflection.
 #[cfg(not(madsim))]
-fn with_unsimulated_services(router: Router, services: Services) -> Result<Router, AnyError> {
+fn with_unsimulated_services(
+    router: Router,
+    services: Services,
+    budgets: &budget::Budgets,
+) -> Result<Router, AnyError> {
     use blixard_proto::v1::guest_service_server::GuestServiceServer;
     use blixard_proto::v1::image_service_server::ImageServiceServer;
+    use blixard_proto::v1::record_service_server::RecordServiceServer;
     use blixard_proto::v1::usage_service_server::UsageServiceServer;
     use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 
@@ -287,6 +305,10 @@ fn with_unsimulated_services(router: Router, services: Services) -> Result<Route
         .build_v1()?;
     let (known, trusted) = (access::known(&services), access::trusted(&services));
     Ok(router
+        .add_service(InterceptedService::new(
+            Budgeted::new(RecordServiceServer::new(services.clone()), budgets),
+            known.clone(),
+        ))
         .add_service(InterceptedService::new(UsageServiceServer::new(services.clone()), known.clone()))
         .add_service(InterceptedService::new(GuestServiceServer::new(services.clone()), known.clone()))
         .add_service(InterceptedService::new(ImageServiceServer::new(services.clone()), known.clone()))

@@ -15,9 +15,11 @@ use blixard_node::message::{Body, Message};
 use blixard_proto::v1::peer_service_server::PeerService;
 use blixard_proto::v1::{IdentifyRequest, IdentifyResponse, PeerEnd, PeerFrame};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::pace::Pace;
 use super::{Services, access};
 use crate::mailbox::Delivery;
 use crate::net::{ADDRESS_KEY, Address, INVITE_KEY, Invite, NODE_KEY, TO_KEY};
@@ -30,12 +32,12 @@ const ADDRESS_LEN_MAX: usize = 256;
 pub(super) struct Room {
     newest: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
     /// The memory for messages that have none when they are complete.
-    others: Option<Arc<Semaphore>>,
+    others: Option<(Arc<Semaphore>, Arc<Pace>)>,
 }
 
 impl Room {
     #[cfg(not(madsim))]
-    pub(super) fn new(others: Arc<Semaphore>) -> Self {
+    pub(super) fn new(others: (Arc<Semaphore>, Arc<Pace>)) -> Self {
         Self { newest: Arc::default(), others: Some(others) }
     }
 
@@ -45,10 +47,15 @@ impl Room {
     }
 
     /// Waits if the message, which has `len` bytes, has no memory yet.
-    pub(super) async fn take(&self, len: usize) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn take(&self, len: usize, from: Credentials) -> Option<OwnedSemaphorePermit> {
         let room = self.newest.lock().unwrap_or_else(PoisonError::into_inner).take();
         match (room, &self.others) {
-            (None, Some(others)) => Arc::clone(others).acquire_many_owned(len as u32).await.ok(),
+            (None, Some((others, pace))) => {
+                if from.invited_by.is_none() {
+                    sleep(pace.delay(len as u32, Instant::now())).await;
+                }
+                Arc::clone(others).acquire_many_owned(len as u32).await.ok()
+            }
             (room, _) => room,
         }
     }
@@ -80,7 +87,8 @@ impl PeerService for Services {
                 "a node uses the ID of this member, but not its key. If it is this member with an older version, upgrade it"
             );
         }
-        let first = Delivery { message: first, credentials, room: room.take(frame.message.len()).await };
+        let first =
+            Delivery { message: first, credentials, room: room.take(frame.message.len(), credentials).await };
         drop(frame);
         let ended = self.deliver_all(peer, first, &room, frames).await;
         if connected.is_some() {
@@ -126,7 +134,11 @@ impl Services {
             next = match frames.message().await? {
                 Some(frame) => {
                     let message = read(&frame, peer.node, self.me)?;
-                    Some(Delivery { message, credentials, room: room.take(frame.message.len()).await })
+                    Some(Delivery {
+                        message,
+                        credentials,
+                        room: room.take(frame.message.len(), credentials).await,
+                    })
                 }
                 None => None,
             };

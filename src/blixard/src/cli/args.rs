@@ -359,15 +359,6 @@ pub(super) struct ClusterArgs {
     pub(super) command: ClusterCommand,
 }
 
-/// Arguments of `blixard why`.
-#[derive(Args, Clone, Debug)]
-pub(super) struct WhyArgs {
-    #[command(flatten)]
-    pub(super) client: ClientArgs,
-    /// Name of the VM
-    pub(super) vm: String,
-}
-
 /// Arguments of `blixard capacity`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct CapacityArgs {
@@ -562,7 +553,7 @@ fn reason(text: &str) -> Result<String, String> {
     }
 }
 
-fn node_id(text: &str) -> Result<NodeId, String> {
+pub(super) fn node_id(text: &str) -> Result<NodeId, String> {
     match text.strip_prefix('n').unwrap_or(text).parse() {
         Ok(id) if id > 0 => Ok(NodeId(id)),
         _ => Err("a node ID is a whole number from 1, such as 3 or n3".into()),

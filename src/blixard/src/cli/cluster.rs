@@ -18,7 +18,7 @@ use super::error::{CliError, Exit};
 use super::host::{self, Stays};
 use super::leaderless::{self, Survey};
 use super::output::{Output, Show};
-use super::{people, view};
+use super::{people, record, view};
 use crate::net::KeyPair;
 
 /// How long a cluster may have no leader before its members are asked one by one. Most elections
@@ -28,6 +28,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(command: ClusterCommand, mut client: Client, output: Output, wait: bool) -> Exit {
+    let is_status = matches!(command, ClusterCommand::Status { .. });
     let result = match command {
         ClusterCommand::Grant { name, role, new_login } => {
             return show(people::grant(&mut client, output, (name, role), new_login).await, output);
@@ -66,7 +67,8 @@ pub(super) async fn run(command: ClusterCommand, mut client: Client, output: Out
             cordon(&mut client, output, node, false, String::new()).await
         }
     };
-    show(result.map(|cluster| view::Cluster::from(&cluster)), output)
+    let record = if is_status && result.is_ok() { record::own_reach(&mut client).await } else { None };
+    show(result.map(|cluster| view::Cluster { record, ..view::Cluster::from(&cluster) }), output)
 }
 
 fn show(result: Result<impl Show, CliError>, output: Output) -> Exit {

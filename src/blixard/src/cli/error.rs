@@ -83,6 +83,10 @@ pub(super) enum CliError {
     WrongState(String),
     /// The node of `run --local` has not started.
     NoLocalNode(String),
+    /// No host has a record to export.
+    NoRecord { reasons: Vec<String> },
+    /// A simulated run of `what-if` has failed.
+    NoPrediction { reason: String },
     /// The cluster does not show the caller the hypervisor's table of the VM.
     PayloadHidden { name: String },
     /// An error of `apply --dry-run`.
@@ -126,6 +130,8 @@ impl CliError {
             Self::Unhealthy { .. } => "BLX-CLI-014",
             Self::WrongState(_) => "BLX-CLI-015",
             Self::NoLocalNode(_) => "BLX-CLI-016",
+            Self::NoRecord { .. } => "BLX-CLI-017",
+            Self::NoPrediction { .. } => "BLX-CLI-018",
             Self::PayloadHidden { .. } => "BLX-ACCESS-002",
             Self::NoPlan(error) => error.code(),
             Self::Refused { code, .. } => code,
@@ -153,10 +159,11 @@ impl CliError {
             | Self::RolloutCancelled { .. }
             | Self::Unhealthy { .. }
             | Self::NoLocalNode(_)
+            | Self::NoPrediction { .. }
             | Self::DiskNotOpened { .. }
             | Self::BadAnswer { .. } => Exit::Failed,
             Self::ChangedMeanwhile { .. } | Self::WrongState(_) => Exit::Conflict,
-            Self::NoMatch { .. } => Exit::NotFound,
+            Self::NoMatch { .. } | Self::NoRecord { .. } => Exit::NotFound,
             Self::PayloadHidden { .. } => Exit::Denied,
             Self::NoPlan(error) if error.exit() == Exit::CHANGES => Exit::Failed,
             Self::NoPlan(error) => error.exit(),
@@ -235,6 +242,13 @@ impl fmt::Display for CliError {
             Self::Usage(reason) | Self::WrongState(reason) => write!(f, "{reason}"),
             Self::NoPlan(error) => write!(f, "{error}"),
             Self::NoLocalNode(reason) => write!(f, "cannot start a node on this machine: {reason}"),
+            Self::NoRecord { reasons } => write!(
+                f,
+                "no host has a record for that time: {}. Run \"blixard record status\" to see how far back \
+                 the records reach.",
+                reasons.join("; ")
+            ),
+            Self::NoPrediction { reason } => write!(f, "cannot predict what would happen: {reason}"),
             Self::NoMatch { selection } => {
                 write!(f, "no VM matches {selection}. Run \"blixard vm list -o wide\" to see all VMs.")
             }

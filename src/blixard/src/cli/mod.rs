@@ -23,6 +23,7 @@ mod error;
 mod events;
 mod exec;
 mod hints;
+mod history;
 mod host;
 mod image;
 mod image_pins;
@@ -43,9 +44,12 @@ mod people_view;
 mod plan;
 mod ports;
 mod rebalance;
+mod record;
+mod record_args;
 mod recovery;
 mod run;
 mod selection;
+mod since;
 mod source;
 mod ssh_tunnel;
 mod state_folder;
@@ -60,6 +64,7 @@ mod volume;
 mod volume_copies;
 mod volume_export;
 mod wait;
+mod what_if;
 mod why;
 
 use std::io::{self, Write as _};
@@ -117,8 +122,14 @@ enum Command {
     SshProxy,
     /// Empty hosts before you work on them
     Host(args::HostArgs),
-    /// Show why a VM is where it is, what it waits for, and what happened to it
-    Why(args::WhyArgs),
+    /// Show what happened to a VM, a host or the cluster, and why
+    Why(why::WhyArgs),
+    /// Predict what happens to the VMs if hosts die, are cut off, or change
+    WhatIf(what_if::WhatIfArgs),
+    /// Export the flight records of the hosts, for a replay
+    Record(record::RecordArgs),
+    #[command(hide = true)]
+    ReplayProtocol,
     /// Show how much room is left, and which VMs would find no host if one died
     Capacity(args::CapacityArgs),
     /// Show the volumes of VMs, choose which ones count, and back them up
@@ -184,12 +195,12 @@ pub fn run() -> ExitCode {
                 Err(exit) => exit,
             }
         }),
-        Command::Why(args) => block_on(async {
-            match connect(&args.client).await {
-                Ok((client, output, _)) => why::run(&args, client, output).await,
-                Err(exit) => exit,
-            }
-        }),
+        Command::Why(args) => {
+            with_client(&args.client, async |client, output| why::run(&args, client, output).await)
+        }
+        Command::WhatIf(args) => block_on(what_if::run(&args)),
+        Command::Record(args) => record::run(&args),
+        Command::ReplayProtocol => record::answer_replay(),
         Command::Capacity(args) => block_on(async {
             match connect(&args.client).await {
                 Ok((client, output, _)) => capacity::run(&args, client, output).await,

@@ -24,6 +24,7 @@ use super::dashboard_port::DashboardOptions;
 use super::data_dir;
 use super::image_store_args::ImageStoreArgs;
 use super::metrics_port::MetricsArgs;
+use super::record_args::{self, RecorderArgs};
 use crate::api::metrics::HostPaths;
 use crate::daemon::{self, AnyDisk, Config, DataDir, End, HostClock, Parts, Storage, store};
 use crate::discovery::{self, Candidate, Discovery, Source};
@@ -154,6 +155,8 @@ pub(super) struct NodeArgs {
     metrics: MetricsArgs,
     #[command(flatten)]
     dashboard: DashboardOptions,
+    #[command(flatten)]
+    record: RecorderArgs,
     /// Has no effect any more: every connection is encrypted
     #[arg(long, env = "BLIXARD_INSECURE", hide = true)]
     insecure: bool,
@@ -303,7 +306,9 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     let volumes = Copies::new(runs.clone(), id);
     let guests_dir = runs.root().to_owned();
     let labels = config.node.host.labels.clone();
+    let recorder = args.record.open(data_dir.path());
     let parts = Parts {
+        recorder: recorder.clone(),
         clock: NotedClock { clock: HostClock, vitals },
         images: Some(Arc::clone(&hypervisors.image_store)),
         open_disk: move || Ok(disk),
@@ -334,6 +339,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         tokio::join!(serve_metrics, discover, guests, private_network.serve(node.clone(), peers.clone()));
     };
     let ended = daemon::run_with(config, parts, beside, shutdown).await;
+    record_args::close(recorder).await;
     let ended = ended.map_err(|error| match error.code() {
         code @ "BLX-NODE-011" => Failure { exit: EXIT_REFUSED, code, reason: error.to_string() },
         code => Failure::failed(code, error),

@@ -309,7 +309,8 @@ impl Show for Cluster {
             self.cluster, self.term, self.revision, self.level, self.answered_by
         );
         let limit = self.lost_after_ms.map(|ms| format!("VMs of a silent host move after {}\n", span(ms)));
-        let summary = summary + &limit.unwrap_or_default() + "\n";
+        let record = self.record.as_ref().map(super::record::Reach::line);
+        let summary = summary + &limit.unwrap_or_default() + &record.unwrap_or_default() + "\n";
         let header = ["NODE", "ROLE", "HEALTH", "CONTACT", "LAG", "VMS", "VCPUS", "MEMORY", "ADDRESS"];
         let mut table = output.new_table(&header);
         for member in &self.members {

@@ -218,6 +218,9 @@ pub(super) struct Cluster {
     /// Time after which the VMs of a silent host move.
     pub(super) lost_after_ms: Option<u64>,
     pub(super) members: Vec<Member>,
+    /// The flight record of the asked member. Only in `cluster status`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) record: Option<super::record::Reach>,
 }
 
 /// `cluster status` without a leader.
@@ -445,6 +448,7 @@ impl From<&ClusterView> for Cluster {
             level: view.level.0,
             lost_after_ms: view.lost_after.map(blixard_node::time::Duration::as_millis),
             members: view.members.iter().map(|member| Member::of(member, view)).collect(),
+            record: None,
         }
     }
 }

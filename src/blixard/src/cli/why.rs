@@ -1,21 +1,60 @@
-//! `blixard why`: everything about a VM's place on one page.
+//! `blixard why`: everything about a VM's place on one page, and the history of a VM, a host or the cluster.
 
 use std::time::{Duration, SystemTime};
 
 use blixard_node::hypervisor::FROZEN;
 use blixard_node::request::{ClusterView, MemberView, Transition, VmView};
 use blixard_node::spec::{Isolation, Phase, Wanted};
+use blixard_node::time::WallMs;
+use blixard_sim::explain::history::Subject;
+use clap::Args;
 use serde::Serialize;
 
-use super::args::WhyArgs;
+use super::args::{ClientArgs, node_id};
 use super::client::Client;
 use super::error::{CliError, Exit};
+use super::history::{self, History};
 use super::output::{Output, Show, span};
-use super::view;
 use super::vm::check_name;
+use super::{record, since, view};
 
 /// The number of newest events on the page. Older ones are shown if they are causes.
 const EVENTS_MAX: usize = 10;
+
+/// How long the command waits for a leader before it shows the history alone.
+const LEADER_MAX: Duration = Duration::from_secs(3);
+/// The same, if the member knows none.
+const NO_LEADER_MAX: Duration = Duration::from_millis(150);
+
+const AFTER_HELP: &str = "\
+Examples: blixard why web, blixard why host 2, blixard why cluster --since 06:40. For a VM that is \
+named cluster, write: blixard why vm cluster.
+
+The history comes from the decisions that each host has recorded. It needs no leader. Times are in \
+UTC, by the clock of the host that has noted them.";
+
+/// Arguments of `blixard why`.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = AFTER_HELP)]
+pub(super) struct WhyArgs {
+    /// Name of a VM; or `host`, `vm` or `cluster`
+    #[arg(value_name = "VM|host|cluster")]
+    vm: String,
+    /// ID of the host, or name of the VM
+    #[arg(value_name = "ID")]
+    which: Option<String>,
+    /// Beginning of the history: 10m ago, the last 06:40, or "2026-12-25 06:40", in UTC
+    #[arg(long, env = "BLIXARD_SINCE", value_name = "TIME", default_value = "1h", value_parser = since::parse)]
+    since: WallMs,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+/// `why` without the page of a VM.
+#[derive(Clone, Debug, Serialize)]
+struct OnlyHistory {
+    history: History,
+}
 
 /// `why`. Scripts read these fields: add new ones, but never rename or remove any.
 #[derive(Clone, Debug, Serialize)]
@@ -32,6 +71,7 @@ struct Why {
     others: Vec<OtherHost>,
     /// The newest last.
     events: Vec<view::Event>,
+    history: History,
 }
 
 /// A host that does not have the VM.
@@ -42,23 +82,52 @@ struct OtherHost {
     lacks: Option<String>,
 }
 
-pub(super) async fn run(args: &WhyArgs, mut client: Client, output: Output) -> Exit {
-    match find_out(&args.vm, &mut client).await {
-        Ok(why) => {
-            output.show(&why);
-            Exit::Ok
+pub(super) async fn run(args: &WhyArgs, mut client: Client, output: Output) -> Result<Exit, CliError> {
+    let subject = match (args.vm.as_str(), args.which.as_deref()) {
+        ("cluster", None) => Subject::Cluster,
+        ("host", Some(id)) => Subject::Host(node_id(id).map_err(CliError::Usage)?),
+        ("vm", Some(name)) | (name, None) => return of_vm(name, args.since, client, output).await,
+        (_, Some(_)) => {
+            return Err(CliError::Usage("name one VM, or write \"host ID\" or \"cluster\"".into()));
         }
-        Err(error) => {
-            output.fail(&error, Some(&args.vm));
-            error.exit()
-        }
-    }
+    };
+    output.show(&OnlyHistory { history: history::collect(&mut client, subject, args.since).await? });
+    Ok(Exit::Ok)
 }
 
-async fn find_out(name: &str, client: &mut Client) -> Result<Why, CliError> {
+async fn of_vm(name: &str, since: WallMs, mut client: Client, output: Output) -> Result<Exit, CliError> {
+    let has_leader = record::hello(&mut client).await?.leader.is_some();
+    client.limit_time(if has_leader { LEADER_MAX } else { NO_LEADER_MAX });
+    let error = match find_out(name, since, &mut client).await {
+        Ok(why) => {
+            output.show(&why);
+            return Ok(Exit::Ok);
+        }
+        Err(error) => error,
+    };
+    // The history of a deleted VM is still there, and it helps most while the cluster has no leader.
+    client.restart_timeout();
+    if matches!(error, CliError::Request(_))
+        && let Ok(history) = history::collect(&mut client, Subject::Vm(name, None), since).await
+        && !history.is_empty()
+    {
+        output.show(&OnlyHistory { history });
+    }
+    output.fail(&error, Some(name));
+    Ok(error.exit())
+}
+
+async fn find_out(name: &str, since: WallMs, client: &mut Client) -> Result<Why, CliError> {
     let name = check_name(name)?.to_string();
     let vm = client.get(&name, false).await?;
+    client.restart_timeout();
     let cluster = client.status(false).await?;
+    let history = history::collect(
+        client,
+        Subject::Vm(&name, vm.assigned.map(|(node, _)| node).or(vm.last_host)),
+        since,
+    )
+    .await?;
     let now = SystemTime::now();
     let events = client.events(std::slice::from_ref(&name), false).await?;
     let all: Vec<_> = events.into_iter().flatten().flat_map(|(_, events)| events).collect();
@@ -74,6 +143,7 @@ async fn find_out(name: &str, client: &mut Client) -> Result<Why, CliError> {
         outage: outage(&all, cluster.lost_after.map_or(0, |wait| wait.as_millis())),
         others: others(&vm, &cluster),
         events,
+        history,
         vm: view::Vm::from(&vm),
     })
 }
@@ -194,14 +264,19 @@ impl Show for Why {
         for event in &self.events {
             text += &format!("  {}", event.table(output));
         }
-        text
+        text + "\n" + &self.history.table(output)
+    }
+}
+
+impl Show for OnlyHistory {
+    fn table(&self, output: Output) -> String {
+        self.history.table(output)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use blixard_node::ids::{NodeId, Revision};
-    use blixard_node::time::WallMs;
 
     use super::*;
 

@@ -8,6 +8,7 @@ use blixard_node::OpenError;
 use blixard_node::effects::Event;
 use blixard_node::ids::Ticket;
 use blixard_node::input::Input;
+use blixard_node::notes::Note;
 use blixard_node::request::Reply;
 use blixard_runtime::turn::TURN_INPUTS_MAX;
 use blixard_runtime::{Clock, Disk, Fatal, Hypervisor, Network, Runtime, Turn};
@@ -16,7 +17,9 @@ use tokio::time::{Instant, Sleep};
 
 use super::disk_thread::DeferredDisk;
 use super::events;
+use super::recording::Recording;
 use crate::mailbox::{Delivery, LOOKS_MAX, Look, Mailbox, PendingRequest};
+use crate::recorder::Recorder;
 
 /// The longest sleep. The runtime's timers do not count the time while suspended, but the node's
 /// clock does.
@@ -34,9 +37,10 @@ pub enum End {
 }
 
 /// A runtime and the clients that wait for its answers.
-pub(super) struct Driver<C, N, D, H> {
+pub(super) struct Driver<C: Clock, N: Network, D: Disk, H: Hypervisor> {
     runtime: Runtime<C, N, DeferredDisk<D>, H>,
     mailbox: Mailbox,
+    recording: Recording,
     waiting: BTreeMap<Ticket, oneshot::Sender<Reply>>,
     next_ticket: u64,
     /// Kept between turns, because moving a timer to a later time costs far less than a new one.
@@ -45,16 +49,50 @@ pub(super) struct Driver<C, N, D, H> {
     rooms: Vec<OwnedSemaphorePermit>,
 }
 
+/// The record gets the last turn too, if the node has panicked in it or its write has failed.
+impl<C: Clock, N: Network, D: Disk, H: Hypervisor> Drop for Driver<C, N, D, H> {
+    fn drop(&mut self) {
+        self.recording.turns(self.runtime.tape());
+    }
+}
+
 impl<C: Clock, N: Network, D: Disk + Send + 'static, H: Hypervisor> Driver<C, N, D, H> {
-    pub(super) fn new(runtime: Runtime<C, N, DeferredDisk<D>, H>, mailbox: Mailbox) -> Self {
+    pub(super) fn new(
+        runtime: Runtime<C, N, DeferredDisk<D>, H>,
+        mailbox: Mailbox,
+        recorder: Option<Recorder>,
+    ) -> Self {
         let timer = Box::pin(tokio::time::sleep(SLEEP_MAX));
-        Self { runtime, mailbox, timer, waiting: BTreeMap::new(), next_ticket: 0, rooms: Vec::new() }
+        let recording = Recording(recorder);
+        Self {
+            runtime,
+            mailbox,
+            recording,
+            timer,
+            waiting: BTreeMap::new(),
+            next_ticket: 0,
+            rooms: Vec::new(),
+        }
     }
 
     /// Runs until the node retires, is refused, is too old for the cluster, or its disk fails.
     pub(super) async fn run(mut self) -> Result<End, Fatal> {
+        let earlier = self.recording.0.as_ref().and_then(Recorder::earlier);
+        self.recording.note(&self.runtime, Note::Started { earlier });
+        let ended = self.turns().await;
+        let reason = match &ended {
+            Ok(End::Retired | End::Abandoned) => "it was asked to".into(),
+            Ok(End::Refused { reason }) => format!("the cluster refused it: {reason}"),
+            Err(fatal) => fatal.to_string(),
+        };
+        self.recording.note(&self.runtime, Note::Ended { reason });
+        ended
+    }
+
+    async fn turns(&mut self) -> Result<End, Fatal> {
         let mut has_waited = false;
         loop {
+            self.recording.checkpoint(&mut self.runtime);
             self.collect_inputs();
             let began = self.runtime.clock().now().boot;
             let mut turn = self.runtime.turn()?;
@@ -157,6 +195,8 @@ impl<C: Clock, N: Network, D: Disk + Send + 'static, H: Hypervisor> Driver<C, N,
     /// Sends the answers of a turn and logs its events. Returns the result if the node has ended.
     fn release(&mut self) -> Option<Result<End, Fatal>> {
         self.rooms.clear();
+        self.recording.turns(self.runtime.tape());
+        self.recording.notes(self.runtime.notes());
         let guests = || self.runtime.node().guests();
         if !guests().eq(self.mailbox.guests.borrow().iter()) {
             self.mailbox.guests.send_replace(guests().cloned().collect());

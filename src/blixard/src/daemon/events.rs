@@ -25,7 +25,7 @@ pub(super) fn log(event: &Event) {
         Event::DiskSpace { is_low: false, store, volumes } => {
             tracing::info!(%store, %volumes, "enough disk space again");
         }
-        Event::LeaseExpired => tracing::error!("lease expired: all VMs on this host are being killed"),
+        Event::LeaseExpired => tracing::error!("the lease has ended: VMs that need it are frozen"),
         Event::StaleAssignmentsRefused { at, got } => {
             tracing::warn!(current = at.0, refused = got.0, "refused outdated assignments");
         }

@@ -15,6 +15,7 @@ mod disk_thread;
 mod driver;
 mod events;
 mod folder;
+mod recording;
 pub mod store;
 
 use std::future::Future;
@@ -34,6 +35,7 @@ use crate::hypervisor::run_dir::StateDir;
 use crate::mailbox::{Mailbox, NodeHandle};
 use crate::net::Invite;
 use crate::net::{AnyError, Own, Peers, Transport};
+use crate::recorder::Recorder;
 use disk_thread::{DeferredDisk, DiskThread};
 use driver::Driver;
 
@@ -74,6 +76,8 @@ pub struct Parts<C, OpenDisk, OpenHypervisor> {
     pub runs: Option<StateDir>,
     /// The images of the hypervisors, if they have a store.
     pub images: Option<Arc<Store>>,
+    /// The flight recorder, unless it is switched off.
+    pub recorder: Option<Recorder>,
 }
 
 impl<C, D, H> std::fmt::Debug for Parts<C, D, H> {
@@ -148,7 +152,7 @@ where
     let thread = if config.disk_thread { DiskThread::start() } else { Ok(DiskThread::default()) };
     let thread = thread.map_err(|error| DaemonError::Lost(error.to_string()))?;
     let mut rng = Rng::new(config.seed, 0);
-    let Parts { clock, open_disk, open_hypervisor, transport, runs, images } = parts;
+    let Parts { clock, open_disk, open_hypervisor, transport, runs, images, recorder } = parts;
     let key = transport.key.as_ref().map(|key| key.public());
     config.node.host = config.node.host.with_key(key);
     config.node.private_key = transport.key.as_ref().map(|key| key.private_key()).unwrap_or_default();
@@ -158,8 +162,14 @@ where
     let (peers, keep) = Peers::new(own, transport.connect, handle.metrics().clone());
     let keeper = tokio::spawn(keep);
 
-    let services =
-        Services::new(id, rng.u64(), handle.clone(), peers.clone(), (runs, images), (connect, transport.key));
+    let services = Services::new(
+        id,
+        rng.u64(),
+        handle.clone(),
+        peers.clone(),
+        (runs, images, recorder.clone()),
+        (connect, transport.key),
+    );
     #[cfg(not(madsim))]
     if let Some(visits) = transport.visits {
         services.serve_dashboard(visits, config.node.host.address.clone());
@@ -181,7 +191,7 @@ where
         let hypervisor = open_hypervisor(sink).map_err(DaemonError::Hypervisor)?;
         Ok(Runtime::open(config.node, seed, clock, peers, disk, hypervisor)?)
     };
-    let mut turns = start(thread, open, mailbox);
+    let mut turns = start(thread, open, mailbox, recorder);
     let mut server = tokio::spawn(serve);
 
     let mut shutdown = std::pin::pin!(shutdown);
@@ -223,6 +233,7 @@ fn start<C, D, H>(
     thread: DiskThread,
     open: impl FnOnce() -> Result<Runtime<C, Peers, DeferredDisk<D>, H>, DaemonError> + Send + 'static,
     mailbox: Mailbox,
+    recorder: Option<Recorder>,
 ) -> oneshot::Receiver<Result<End, DaemonError>>
 where
     C: Clock + Send + 'static,
@@ -232,7 +243,7 @@ where
     let (done, ended) = oneshot::channel();
     tokio::spawn(async move {
         let ended = match thread.run(open).await {
-            Ok(runtime) => Driver::new(runtime, mailbox).run().await.map_err(DaemonError::from),
+            Ok(runtime) => Driver::new(runtime, mailbox, recorder).run().await.map_err(DaemonError::from),
             Err(error) => Err(error),
         };
         let _ = done.send(ended);

@@ -10,6 +10,8 @@ mod process;
 mod readings;
 
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use blixard_node::effects::Event;
@@ -36,6 +38,8 @@ type Labels<const N: usize> = [(&'static str, &'static str); N];
 pub struct Metrics {
     turns: Histogram,
     store_writes: Histogram,
+    /// The usual time of the newest writes, in microseconds.
+    usual_write: Arc<AtomicU64>,
     requests: Family<Labels<2>, Histogram, fn() -> Histogram>,
     errors: Family<Labels<1>, Counter>,
     connections: Family<Labels<1>, Gauge>,
@@ -50,6 +54,7 @@ impl Default for Metrics {
         Self {
             turns: seconds(),
             store_writes: seconds(),
+            usual_write: Arc::default(),
             requests: Family::new_with_constructor(seconds),
             errors: Family::default(),
             connections: Family::default(),
@@ -112,6 +117,13 @@ impl Metrics {
 
     pub fn store_write_took(&self, time: std::time::Duration) {
         self.store_writes.observe(time.as_secs_f64());
+        let (old, new) = (self.usual_write_us(), time.as_micros() as u64);
+        self.usual_write.store(if old == 0 { new } else { old - old / 8 + new / 8 }, Ordering::Relaxed);
+    }
+
+    /// The moving average of the time of a write, in microseconds.
+    pub fn usual_write_us(&self) -> u64 {
+        self.usual_write.load(Ordering::Relaxed)
     }
 
     /// Counts an event of the node.

@@ -82,6 +82,7 @@ impl Member {
             disk_thread: id.is_multiple_of(2),
         };
         let parts = Parts {
+            recorder: None,
             clock: HostClock,
             open_disk: || Ok(MemoryDisk::default()),
             open_hypervisor: |sink| Ok(NoHypervisor(sink)),

@@ -21,6 +21,10 @@ pub(super) struct Checks {
     pub(super) failure: Option<String>,
 }
 
+checkpointed! {
+    message!(Checks { 1 health, 2 failing_since, 3 failure });
+}
+
 impl LocalVm {
     /// The health of a VM that is reported as running.
     pub(super) fn health(&self, now: Time) -> Option<Health> {

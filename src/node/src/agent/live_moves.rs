@@ -37,6 +37,11 @@ pub(super) enum Step {
     Failed(String),
 }
 
+checkpointed! {
+    message!(LiveMove { 1 epoch, 2 step });
+    one_of!(Step { 1 Sending(1 op, 2 since), 2 Complete(1 since), 3 Failed(1 reason) });
+}
+
 impl LiveMove {
     /// The VM has arrived here as `run`.
     pub(super) fn arrived(run: Run, now: Time) -> Self {

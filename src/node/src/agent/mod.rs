@@ -24,6 +24,7 @@ use crate::key::Key;
 use crate::level::Level;
 use crate::member::{self, Member, Peer};
 use crate::message::{Assignment, Body, Heartbeat, HeartbeatAck, Nonce};
+use crate::notes::{Note, VmNews};
 use crate::probes::Probe;
 use crate::spec::Phase;
 use crate::stored::AgentRecord;
@@ -111,6 +112,16 @@ pub(crate) struct Agent {
     list_at: Time,
 }
 
+checkpointed! {
+    numbered!(Assignments { Unknown = 1, Current = 2, Expired = 3 });
+    message!(Agent {
+        1 record, 2 unconfirmed, 3 assignments, 4 lease_end, 5 sequence, 6 acknowledged, 7 outstanding,
+        8 heartbeat_at, 9 heartbeat_every, 10 heartbeat_sent, 11 kill_grace, 12 urgent, 13 woken_up,
+        14 leader, 15 last_contact, 16 served, 17 tried, 18 redirects, 19 vms, 20 ops, 21 next_op, 22 space,
+        23 volumes, 24 listed, 25 list_at
+    });
+}
+
 impl Agent {
     pub(crate) fn open(record: AgentRecord, process: u64, now: Time) -> Self {
         Self {
@@ -192,6 +203,11 @@ impl Agent {
         self.lease_end
     }
 
+    /// The time since the leader's last answer, if the lease ends now.
+    pub(crate) fn silence_at_lease_end(&self, now: Time) -> Option<Duration> {
+        self.lease_end.filter(|end| *end <= now).and(self.served).map(|served| now.since(served))
+    }
+
     /// The next time at which the hypervisor is asked for its runs.
     pub(crate) fn next_list(&self) -> Time {
         self.list_at
@@ -271,12 +287,20 @@ impl Agent {
         ctx.hit_if(self.vms.values().any(pinned), Probe::PinnedRunsOn);
         ctx.event(Event::LeaseExpired);
         let end = self.lease_end.take();
+        let (ended, first_note) = (end.unwrap_or(ctx.now.boot), ctx.out.notes.len());
+        ctx.note(Note::LeaseEnded { silent_for: ended.since(self.served.unwrap_or(ended)) });
         self.assignments = Assignments::Expired;
         for local in self.vms.values_mut() {
             local.was_frozen = local.run().is_some();
             local.frozen_since = end.filter(|_| local.run_to_extend().is_some() && !pinned(local));
+            if local.frozen_since.is_some() {
+                local.tell(VmNews::Frozen, ctx);
+            }
             local.unassign();
         }
+        // The VMs were frozen in time, even if the daemon stood still.
+        let late = ctx.now.boot.since(ended).as_millis();
+        ctx.out.notes[first_note..].iter_mut().for_each(|noted| noted.at.0 = noted.at.0.saturating_sub(late));
         self.urgent = true;
     }
 
@@ -438,10 +462,15 @@ impl Agent {
         }
     }
 
-    fn write_record(&self, ctx: &mut Context<'_>) {
+    /// The agent's part of the disk.
+    pub(crate) fn record(&self) -> AgentRecord {
         let mut record = self.record.clone();
         record.members.retain(|member| !self.unconfirmed.contains(&member.node));
-        ctx.out.writes.agent = Some(record);
+        record
+    }
+
+    fn write_record(&self, ctx: &mut Context<'_>) {
+        ctx.out.writes.agent = Some(self.record());
     }
 
     /// The connection from another node has ended. If it was the leader, there may soon be another one.
@@ -542,7 +571,10 @@ impl Agent {
             self.record.assignments_revision = revision;
             self.write_record(ctx);
         }
-        ctx.hit_if(self.assignments == Assignments::Expired, Probe::LeaseAfterExpiry);
+        if self.assignments == Assignments::Expired {
+            ctx.hit(Probe::LeaseAfterExpiry);
+            ctx.note(Note::LeaseRenewed);
+        }
         self.assignments = Assignments::Current;
         let mut new: BTreeMap<_, _> = assignments.into_iter().map(|one| (one.run.vm, one)).collect();
         for (vm, local) in &mut self.vms {
@@ -551,7 +583,8 @@ impl Agent {
                     let run = assignment.run;
                     let stops_other = matches!(local.state, VmState::Stopping(old, _) if old != run);
                     ctx.hit_if(stops_other, Probe::AssignedDuringStop);
-                    local.assign(assignment, ctx.now.boot);
+                    let has_new_secrets = local.gets_new_secrets(&assignment, ctx);
+                    local.assign(assignment, has_new_secrets, ctx.now.boot);
                 }
                 None => local.unassign(),
             }
@@ -567,6 +600,9 @@ impl Agent {
         let mut runs: BTreeMap<Time, Vec<Run>> = BTreeMap::new();
         for local in self.vms.values_mut() {
             if let Some(run) = local.run_to_extend() {
+                if local.frozen_since.is_some() {
+                    local.tell(VmNews::Continued, ctx);
+                }
                 local.note_thaw(ctx.now.boot);
                 runs.entry(local.deadline(lease_end)).or_default().push(run);
             }

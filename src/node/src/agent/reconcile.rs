@@ -14,6 +14,7 @@ use crate::hypervisor::{
     Done, Exit, HypervisorError, HypervisorRequest, Run, RunState, RunView, VmEvent, truncate_reason,
 };
 use crate::ids::{OpId, VmId};
+use crate::notes::VmNews;
 use crate::probes::Probe;
 use crate::spec::Wanted;
 use crate::time::{Duration, Time};
@@ -51,6 +52,22 @@ pub(super) enum Decision {
     Continue(Run),
     /// Remove the VM from the agent's list.
     Forget,
+}
+
+impl Decision {
+    /// The reason for people, if the decision ends a run that is alive.
+    fn reason_to_kill(self, local: &LocalVm) -> Option<String> {
+        local.run()?;
+        Some(match self {
+            Self::Kill(run) if local.is_assigned(run) => {
+                "it was frozen, and its isolation policy is stop".into()
+            }
+            Self::Kill(_) => "it is no longer assigned to this host".into(),
+            Self::KillUnready(_) => format!("the guest was not ready within {START_TIMEOUT}"),
+            Self::KillUnhealthy(_) => local.checks.failure.clone().unwrap_or_default(),
+            _ => return None,
+        })
+    }
 }
 
 /// Whether a run that is no longer assigned here still takes memory, which may belong to another VM now.
@@ -160,6 +177,9 @@ impl Agent {
     fn execute(&mut self, vm: VmId, decision: Decision, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         let Some(local) = self.vms.get_mut(&vm) else { return };
+        if let Some(reason) = decision.reason_to_kill(local) {
+            local.tell(VmNews::Killed(reason), ctx);
+        }
         let (op, request) = match decision {
             Decision::Forget => {
                 self.cancel_op(vm);
@@ -304,10 +324,12 @@ impl Agent {
                 ctx.hit(Probe::DifferentArtifact);
                 let (built, pinned) = (format!("{other:?}"), pinned.unwrap_or_default());
                 local.failed(&format!("the VM runs {pinned} on every host, and this one has {built}"), now);
+                local.tell_reason(VmNews::Failed, ctx);
             }
             Err(error) => {
                 ctx.hit(Probe::StartFailed);
                 local.failed(&error.to_string(), now);
+                local.tell_reason(VmNews::Failed, ctx);
             }
         }
     }
@@ -315,6 +337,9 @@ impl Agent {
     fn started(&mut self, id: OpId, run: Run, result: Result<Done, HypervisorError>, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         let Some(local) = self.waiting(run.vm, VmState::Starting(run, id)) else { return };
+        if let Ok(done) = &result {
+            local.tell(if *done == Done::Received { VmNews::Arrived } else { VmNews::Started }, ctx);
+        }
         match result {
             Ok(Done::Received) => {
                 ctx.hit(Probe::VmReceived);
@@ -344,6 +369,7 @@ impl Agent {
                     local.is_prepared = false;
                 }
                 local.failed(&error.to_string(), now);
+                local.tell_reason(VmNews::Failed, ctx);
             }
         }
     }
@@ -428,6 +454,7 @@ impl Agent {
                 local.early_exit = Some((run, *exit, truncate_reason(reason)));
             }
             local.exited(*exit, reason, now);
+            local.tell(VmNews::Ended(truncate_reason(exit.or_reason(reason))), ctx);
             self.urgent = true;
         }
     }
@@ -532,6 +559,9 @@ impl Agent {
         self.cancel_op(vm);
         self.urgent = true;
         let Some(local) = self.vms.get_mut(&vm) else { return };
+        if !matches!(state, VmState::Stopping(..)) {
+            local.tell(VmNews::Ended("its hypervisor no longer lists it".into()), ctx);
+        }
         match state {
             VmState::Stopping(run, _) => local.stop_completed(run, now),
             _ => local.exited(Exit::Crashed, "", now),

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::effects::Event;
 use crate::hypervisor::{HypervisorRequest, RunState, RunView};
 use crate::ids::VmId;
+use crate::notes::{Note, VmNews};
 use crate::probes::Probe;
 use crate::space::{Disks, Space};
 use crate::spec::VmName;
@@ -54,6 +55,11 @@ struct Volumes {
     growth: u64,
 }
 
+checkpointed! {
+    message!(DiskSpace { 1 is_low, 2 are_volumes_low, 3 is_measured, 4 volumes });
+    message!(Volumes { 1 bytes, 2 growth });
+}
+
 impl DiskSpace {
     fn measured(&mut self, used: Vec<(VmName, u64)>) {
         let (old, is_first) =
@@ -80,6 +86,7 @@ impl Agent {
         if is_low != std::mem::replace(&mut self.space.is_low, is_low) {
             self.urgent = true;
             ctx.event(Event::DiskSpace { is_low, store: disks.store, volumes: disks.volumes });
+            ctx.note(Note::DiskSpace { is_low });
         }
         self.space.are_volumes_low = disks.volumes.is_low();
         self.space.measured(disks.used);
@@ -156,6 +163,7 @@ impl Agent {
         let op = self.submit(Op::Pause, request, ctx);
         if let Some(local) = self.vms.get_mut(&vm) {
             local.newest_op = op;
+            local.tell(reason.clone().map_or(VmNews::Continued, VmNews::Paused), ctx);
             local.paused = reason;
             local.checks.failing_since = None;
         }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use super::health::Checks;
 use super::live_moves::{LiveMove, Step};
+use crate::context::Context;
 use crate::hypervisor::{Exit, FROZEN, Guest, NO_DEADLINE, Run, VmReport, truncate_reason};
 use crate::ids::{Generation, OpId};
 use crate::message::Assignment;
+use crate::notes::{Note, VmNews};
 use crate::secrets::Secrets;
 use crate::spec::{Isolation, Phase, RestartPolicy, VmSpec, Wanted};
 use crate::time::{Duration, Time};
@@ -116,10 +118,27 @@ pub(super) struct LocalVm {
     pub(super) early_exit: Option<(Run, Exit, String)>,
 }
 
+checkpointed! {
+    one_of!(Op {
+        1 Prepare(run), 2 Start(run), 3 Stop(run), 4 Purge(run), 5 Send(run), 6 List {}, 7 Extend {}, 8 Pause {}
+    });
+    one_of!(VmState {
+        1 Idle {}, 2 Preparing(1 op), 3 Starting(1 run, 2 op), 4 Running(1 run), 5 Stopping(1 run, 2 op),
+        6 Purging(1 op), 7 Unknown(1 run)
+    });
+    message!(LocalVm {
+        1 assignment, 2 spec, 3 guest, 4 checks, 5 killed_for, 6 stays_paused, 7 state, 8 state_since,
+        9 newest_op, 10 unconfirmed, 11 is_prepared, 12 keeps_volumes, 13 is_purged, 14 artifact,
+        15 no_graceful_stop, 16 paused, 17 live_move, 18 is_only_here, 19 was_frozen, 20 frozen_since,
+        21 note, 22 start_timed_out, 23 first_stop, 24 failures, 25 retry_at, 26 ended_under, 27 reason,
+        28 restarts, 29 counted, 30 was_started, 31 early_exit
+    });
+}
+
 impl LocalVm {
     pub(super) fn new(assignment: Assignment) -> Self {
         let mut local = Self::unassigned(VmState::Idle, Time(0));
-        local.assign(assignment, Time(0));
+        local.assign(assignment, false, Time(0));
         local
     }
 
@@ -168,9 +187,29 @@ impl LocalVm {
         self.assignment.as_ref().zip(self.spec.as_ref())
     }
 
+    /// Whether an assignment replaces the VM's secrets by other ones. In a replay, their values look the same.
+    pub(super) fn gets_new_secrets(&self, assignment: &Assignment, ctx: &mut Context<'_>) -> bool {
+        let specs = self.spec.as_ref().zip(assignment.spec.as_ref());
+        specs.is_some_and(|(old, new)| {
+            !old.secrets.is_empty() && ctx.confidentially(|_| old.secrets != new.secrets)
+        })
+    }
+
+    /// Notes an event of the VM, if its name is known.
+    pub(super) fn tell(&self, news: VmNews, ctx: &mut Context<'_>) {
+        if let Some(guest) = &self.guest {
+            ctx.note(Note::Vm { vm: guest.name.clone(), news });
+        }
+    }
+
+    /// Notes the reason of the newest failure.
+    pub(super) fn tell_reason(&self, news: fn(String) -> VmNews, ctx: &mut Context<'_>) {
+        self.tell(news(self.reason.clone()), ctx);
+    }
+
     /// Replaces the assignment. A new epoch or generation resets the failures. An assignment without a
     /// spec keeps that of the assignment before.
-    pub(super) fn assign(&mut self, mut assignment: Assignment, now: Time) {
+    pub(super) fn assign(&mut self, mut assignment: Assignment, has_new_secrets: bool, now: Time) {
         let old = self.assignment.as_ref();
         if self.counted.replace(assignment.run) != Some(assignment.run) {
             self.restarts = 0;
@@ -194,7 +233,7 @@ impl LocalVm {
         }
         self.is_only_here = assignment.sends_to.is_none() && !assignment.receives;
         let spec = assignment.spec.take();
-        if spec.is_some() && self.spec != spec {
+        if spec.is_some() && (has_new_secrets || self.spec != spec) {
             if let Some((old, new)) = self.spec.as_ref().zip(spec.as_ref()) {
                 // New policies do not apply to the past.
                 self.was_frozen &= old.isolation() == Isolation::Stop;
@@ -306,12 +345,7 @@ impl LocalVm {
                 self.ended_under = Some((assigned.run, assigned.generation));
             }
         }
-        let default_reason = match exit {
-            Exit::PoweredOff => "the guest powered itself off",
-            Exit::Crashed => "the guest crashed",
-            Exit::DeadlinePassed => "its lease ended",
-        };
-        self.failed(if reason.is_empty() { default_reason } else { reason }, now);
+        self.failed(exit.or_reason(reason), now);
     }
 
     /// Whether the VM has exited for good under its current assignment.

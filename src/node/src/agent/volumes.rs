@@ -15,6 +15,10 @@ pub(super) struct Volumes {
     recorded: Option<u64>,
 }
 
+checkpointed! {
+    message!(Volumes { 1 kept as present, 2 recorded });
+}
+
 impl Volumes {
     /// Takes a measurement of the disks. VMs in use write all the time, and a new volume may not be in the
     /// measurement yet.

@@ -30,6 +30,19 @@ macro_rules! message {
     };
 }
 
+/// Declares how private types are encoded in a [checkpoint](crate::record::Checkpoint).
+///
+/// The declarations follow the types themselves. A field without a tag is a compile error.
+macro_rules! checkpointed {
+    ($($declarations:tt)+) => {
+        const _: () = {
+            use $crate::codec::wire::*;
+
+            $($declarations)+
+        };
+    };
+}
+
 /// The value of a decoded message: a struct of its fields, or the expression after `=>`.
 macro_rules! value {
     ([] $fields:tt) => { Self $fields };
@@ -40,7 +53,7 @@ macro_rules! value {
 ///
 /// | declaration | encoding |
 /// |---|---|
-/// | `TAG VARIANT { 1 FIELD, … }`, `TAG VARIANT(1 FIELD)` | a message with fields, as in [`message!`] |
+/// | `TAG VARIANT { 1 FIELD, … }`, `TAG VARIANT(1 FIELD, …)` | a message with fields, as in [`message!`] |
 /// | `TAG VARIANT { FIELD }`, `TAG VARIANT(FIELD)` | the value of the only field |
 /// | `TAG VARIANT { FIELD, OTHER = VALUE }` | the same; OTHER is not encoded, and decodes as VALUE |
 ///
@@ -76,7 +89,8 @@ macro_rules! one_of {
 
 /// The pattern, the encoder and the decoder of one variant in [`one_of!`].
 macro_rules! variant {
-    (pattern $variant:ident ($($tag:literal)? $field:ident)) => { Self::$variant($field) };
+    (pattern $variant:ident ($field:ident)) => { Self::$variant($field) };
+    (pattern $variant:ident ($($tag:literal $field:ident),+)) => { Self::$variant($($field),+) };
     (pattern $variant:ident { $field:ident $(, $other:ident = $value:expr)* }) => {
         Self::$variant { $field, .. }
     };
@@ -98,10 +112,10 @@ macro_rules! variant {
     (read $input:ident $tag:literal $variant:ident { $field:ident $(, $other:ident = $value:expr)* }) => {
         Self::$variant { $field: Value::get($input.at($tag, stringify!($variant)))?, $($other: $value,)* }
     };
-    (read $input:ident $tag:literal $variant:ident ($field_tag:literal $field:ident)) => {
+    (read $input:ident $tag:literal $variant:ident ($($field_tag:literal $field:ident),+)) => {
         $input.at($tag, stringify!($variant)).message(|input| {
-            read_fields!(input, stringify!($variant); $field_tag $field);
-            Ok(Self::$variant($field))
+            read_fields!(input, stringify!($variant); $($field_tag $field),+);
+            Ok(Self::$variant($($field),+))
         })?
     };
     (read $input:ident $tag:literal $variant:ident {

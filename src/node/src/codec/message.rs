@@ -79,27 +79,22 @@ message!(HeartbeatAck {
 });
 message!(Assignment { 1 run, 2 name, 3 generation, 4 wanted, 5 spec, 6 artifact, 7 purge, 8 ended, 9 has_left, 10 pinned, 11 has_volumes, 12 sends_to, 13 receives, 14 paused, 15 address, 16 continues });
 
-/// All assignments of a host, if the message has them. They are a message of their own, so that an
-/// empty list differs from a missing one.
+/// All assignments of a host, if the message has them.
 mod assignments {
     use super::*;
 
-    pub(super) fn write(assignments: &Option<Vec<Assignment>>, tag: u32, out: &mut Output) {
-        if let Some(assignments) = assignments {
-            out.message(tag, |out| write_fields!(out; 1 assignments));
-        }
-    }
+    pub(super) use crate::codec::wire::present::write;
 
     pub(super) fn read(input: &mut Input<'_>) -> Decoded<Option<Vec<Assignment>>> {
-        if !input.is_present()? {
-            return Ok(None);
-        }
-        let assignments: Vec<Assignment> =
-            input.message(|input| Field::read(input.at(1, "an assignment")))?;
-        if assignments.iter().any(|assignment| assignment.purge && assignment.wanted == Wanted::Running) {
+        let assignments: Option<Vec<Assignment>> = present::read(input)?;
+        if assignments
+            .iter()
+            .flatten()
+            .any(|assignment| assignment.purge && assignment.wanted == Wanted::Running)
+        {
             return Err(CodecError::malformed("an assignment", "it is to run and to be removed").into());
         }
-        Ok(Some(assignments))
+        Ok(assignments)
     }
 }
 

@@ -12,6 +12,8 @@
 //! | `state_decoder` | a state whose bytes arrive in parts |
 //! | `stored`, `head` | the records of a disk, with version and checksum |
 //! | `backup` | the file of a backup |
+//! | `record` | inputs, effects and notes, for the flight recorder |
+//! | `collections` | maps, sets and other lists |
 //! | `values` | the encoding of names, keys and numbers |
 //! | `wire` | the encoding of numbers, texts, lists and messages |
 //!
@@ -22,10 +24,12 @@
 mod macros;
 
 mod backup;
+mod collections;
 mod command;
 mod head;
 mod message;
 mod raft;
+mod record;
 mod reply;
 mod request;
 mod spec;
@@ -33,7 +37,7 @@ mod state;
 mod state_decoder;
 mod stored;
 mod values;
-mod wire;
+pub(crate) mod wire;
 
 pub(crate) use backup::{decode_backup, encode_backup_head};
 pub use command::{COMMAND_LEN_MAX, decode_command, encode_command};
@@ -124,7 +128,7 @@ impl CodecError {
     }
 
     /// A number of an enum that is not known, or 0 for a field that was left out.
-    fn unknown(what: &'static str, number: u32) -> Self {
+    pub(crate) fn unknown(what: &'static str, number: u32) -> Self {
         if number == 0 { Self::Missing { what } } else { Self::UnknownKind { what, number: number.into() } }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::access::PersonName;
 use crate::codec::wire::*;
-use crate::ids::{ClientId, ClusterId, Epoch, Generation, Incarnation, NodeId, Revision, VmId};
+use crate::ids::{ClientId, ClusterId, Epoch, Generation, Incarnation, NodeId, OpId, Revision, Ticket, VmId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::secrets::{Sealed, Secret};
@@ -16,7 +16,7 @@ use crate::time::{Duration, Time, WallMs};
 macro_rules! newtypes {
     ($($type:ident),+) => { $(number!($type: |Self(value)| value, |number, _| Ok(Self(number)));)+ };
 }
-newtypes!(ClientId, ClusterId, Epoch, Generation, Incarnation, NodeId, Revision, VmId);
+newtypes!(ClientId, ClusterId, Epoch, Generation, Incarnation, NodeId, OpId, Revision, Ticket, VmId);
 newtypes!(Duration, Time, WallMs);
 
 number!(Ipv4Addr: |address| address.to_bits().into(), |number, _| Ok(Self::from_bits(number as u32)));
@@ -24,7 +24,7 @@ number!(Level: |Self(level)| level.into(), |number, _| Ok(Self(number as u32)));
 
 impl Value for Secret {
     fn put(&self, out: &mut Output) {
-        self.0.put(out);
+        if out.blanks_secrets { out.with_len(&vec![0; self.0.len()]) } else { self.0.put(out) }
     }
 
     fn get(input: &mut Input<'_>) -> Decoded<Self> {

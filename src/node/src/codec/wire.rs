@@ -14,8 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use crate::codec::CodecError;
+pub(crate) use crate::codec::collections::{byte_vector, present};
 use crate::level::Level;
-use crate::spec::Labels;
 
 /// The result of decoding a part. The error is boxed, because results are passed on for every
 /// field.
@@ -24,7 +24,7 @@ pub(crate) type Decoded<T> = Result<T, Box<CodecError>>;
 /// Encodes a message, after a prefix.
 pub(crate) fn encode_after(prefix: &[u8], message: &impl MessageFields) -> Vec<u8> {
     let len = prefix.len() + len(|out| message.write_fields(out));
-    let mut out = Output { len: 0, written: Some(Vec::with_capacity(len)) };
+    let mut out = Output { written: Some(Vec::with_capacity(len)), ..Output::default() };
     out.bytes(prefix);
     message.write_fields(&mut out);
     out.written.unwrap_or_default()
@@ -32,9 +32,17 @@ pub(crate) fn encode_after(prefix: &[u8], message: &impl MessageFields) -> Vec<u
 
 /// Appends what `content` writes to `bytes`.
 pub(crate) fn append(bytes: &mut Vec<u8>, content: impl FnOnce(&mut Output)) {
-    let mut out = Output { len: 0, written: Some(std::mem::take(bytes)) };
+    let mut out = Output { written: Some(std::mem::take(bytes)), ..Output::default() };
     content(&mut out);
     *bytes = out.written.unwrap_or_default();
+}
+
+/// Like [`append`], with zeros instead of the values of secrets.
+pub(crate) fn append_blanked(bytes: &mut Vec<u8>, content: impl FnOnce(&mut Output)) {
+    append(bytes, |out| {
+        out.blanks_secrets = true;
+        content(out);
+    });
 }
 
 /// Encodes a message.
@@ -81,6 +89,7 @@ pub(crate) struct Output {
     len: usize,
     /// Absent while the bytes are only counted.
     written: Option<Vec<u8>>,
+    pub(super) blanks_secrets: bool,
 }
 
 /// The length of what `content` writes, in bytes.
@@ -360,19 +369,6 @@ macro_rules! pointers {
 }
 pointers!(Arc, Box);
 
-/// A pair is a message with the fields 1 and 2.
-impl<A: Field, B: Field> MessageFields for (A, B) {
-    fn write_fields(&self, out: &mut Output) {
-        self.0.write(1, out);
-        self.1.write(2, out);
-    }
-
-    fn read_fields(input: &mut Input<'_>) -> Decoded<Self> {
-        let what = input.what;
-        Ok((A::read(input.at(1, what))?, B::read(input.at(2, what))?))
-    }
-}
-
 /// A number, text, bytes or a message.
 pub(crate) trait Value: Sized {
     const IS_NUMBER: bool = false;
@@ -452,6 +448,7 @@ pub(crate) trait Number: Copy {
 
 // Too large numbers are truncated, as protobuf prescribes.
 number!(u64: |value| value, |number, _| Ok(number));
+number!(usize: |value| value as u64, |number, _| Ok(number as Self));
 number!(i64: |value| value as u64, |number, _| Ok(number as Self));
 number!(u32: |value| value.into(), |number, _| Ok(number as Self));
 number!(bool: |value| value.into(), |number, _| Ok(number != 0));
@@ -487,29 +484,6 @@ impl<T: Value> Field for Option<T> {
 
     fn read(input: &mut Input<'_>) -> Decoded<Self> {
         input.is_present()?.then(|| T::get(input)).transpose()
-    }
-}
-
-impl<T: Value> Field for Vec<T> {
-    fn write(&self, tag: u32, out: &mut Output) {
-        list::write(self, tag, out);
-    }
-
-    fn read(input: &mut Input<'_>) -> Decoded<Self> {
-        list::read(input)
-    }
-}
-
-/// Labels are written as a list of pairs.
-impl Field for Labels {
-    fn write(&self, tag: u32, out: &mut Output) {
-        for (key, value) in self {
-            out.message(tag, |out| write_fields!(out; 1 key, 2 value));
-        }
-    }
-
-    fn read(input: &mut Input<'_>) -> Decoded<Self> {
-        list::read::<(String, String), _>(input)
     }
 }
 

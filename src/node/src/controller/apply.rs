@@ -3,7 +3,7 @@
 use raft::eraftpb::{self, EntryType};
 
 use super::log::{from_conf_state, len_of};
-use super::{Arrived, Controller};
+use super::{Arrived, Controller, notes};
 use crate::codec;
 use crate::command::{Action, Command};
 use crate::context::Context;
@@ -82,6 +82,7 @@ impl Controller {
                 .map(|host| (host.spec.address.clone(), host.incarnation, state.key_of(node)))
         };
         let before = listed(state);
+        let origins = notes::origins(state, command);
         let applied = state.apply(revision, command);
         ctx.hit_if(state.sessions.floor() > floor, Probe::SessionEvicted);
         if state.level != level {
@@ -89,6 +90,9 @@ impl Controller {
             ctx.event(Event::LevelRaised { level: state.level });
         }
         let has_effect = state.hash() != hash;
+        if has_effect {
+            notes::applied(state, command, &origins, ctx);
+        }
         match command.action {
             Action::Assign { .. } => ctx.hit_if(!has_effect, Probe::AssignmentOutdated),
             Action::Report { .. } => ctx.hit_if(!has_effect, Probe::ReportOutdated),

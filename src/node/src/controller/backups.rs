@@ -17,6 +17,10 @@ pub(super) struct PendingBackup {
     from: Revision,
 }
 
+checkpointed! {
+    message!(PendingBackup { 1 requester, 2 from });
+}
+
 impl Controller {
     /// Answers with a snapshot at `from` or later, as soon as there is one.
     pub(crate) fn back_up(&mut self, requester: Requester, from: Revision, ctx: &mut Context<'_>) {

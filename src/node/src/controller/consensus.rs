@@ -3,6 +3,7 @@
 //! raft-rs draws election timeouts from the operating system's random numbers. [`Consensus::pin`]
 //! replaces the timeout after each call that may have drawn one, before it can have an effect.
 
+mod checkpoint;
 mod checks;
 
 use raft::eraftpb::{self, ConfChangeV2, MessageType};
@@ -15,6 +16,7 @@ use crate::ids::NodeId;
 use crate::rng::Rng;
 use crate::time::Time;
 
+pub(super) use checkpoint::SavedConsensus;
 pub(super) use checks::check_stored;
 use checks::is_of_leader;
 
@@ -36,7 +38,7 @@ pub(crate) struct Consensus {
 
 /// When voters last followed a leader. A leader is confirmed only by voters that follow it, so no
 /// earlier leader was confirmed later than the voters of the current one followed it.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Followed {
     /// When this node last led, or got a message of a leader. After a start, the time of the start.
     own: Time,
@@ -63,12 +65,23 @@ impl Consensus {
         mut rng: Rng,
         now: Time,
     ) -> Result<Self, String> {
+        let raw = Self::follower(id, &config, log.snapshot_index(), log)?;
+        let timeout_ticks = draw(&mut rng, &config);
+        let pinned = (raw.raft.term, raw.raft.state);
+        let next_tick = now + config.tick;
+        let followed = Followed { own: now, voters: (0, now) };
+        let mut consensus = Self { raw, config, rng, next_tick, pinned, timeout_ticks, followed };
+        consensus.pin();
+        Ok(consensus)
+    }
+
+    fn follower(id: NodeId, config: &RaftConfig, applied: u64, log: Log) -> Result<RawNode<Log>, String> {
         let election_ticks = config.election_ticks as usize;
         let raft_config = raft::Config {
             id: id.0,
             election_tick: election_ticks,
             heartbeat_tick: config.heartbeat_ticks as usize,
-            applied: log.snapshot_index(),
+            applied,
             max_size_per_msg: config.append_bytes_max,
             max_inflight_msgs: config.inflight_max,
             max_uncommitted_size: config.uncommitted_bytes_max,
@@ -81,14 +94,7 @@ impl Consensus {
             ..raft::Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&raft_config, log, &logger).map_err(|error| error.to_string())?;
-        let timeout_ticks = draw(&mut rng, &config);
-        let pinned = (raw.raft.term, raw.raft.state);
-        let next_tick = now + config.tick;
-        let followed = Followed { own: now, voters: (0, now) };
-        let mut consensus = Self { raw, config, rng, next_tick, pinned, timeout_ticks, followed };
-        consensus.pin();
-        Ok(consensus)
+        RawNode::new(&raft_config, log, &logger).map_err(|error| error.to_string())
     }
 
     pub(crate) fn raw(&mut self) -> &mut RawNode<Log> {
@@ -130,6 +136,14 @@ impl Consensus {
     /// The current election timeout, in ticks.
     pub(crate) fn timeout_ticks(&self) -> usize {
         self.raw.raft.randomized_election_timeout()
+    }
+
+    /// The voters that have not answered this node's request for votes.
+    pub(crate) fn missing_votes(&self) -> Vec<NodeId> {
+        let raft = &self.raw.raft;
+        let asks = matches!(raft.state, StateRole::PreCandidate | StateRole::Candidate);
+        let voters = self.log().membership().voters.iter().copied();
+        voters.filter(|voter| asks && !raft.prs().votes().contains_key(&voter.0)).collect()
     }
 
     /// How far a follower's log matches. Only a leader knows.

@@ -20,7 +20,51 @@ pub(crate) struct Log {
     membership: Membership,
 }
 
+/// The log in a checkpoint, without its entries and its snapshot.
+#[derive(Debug)]
+pub(crate) struct SavedLog {
+    hard_state: HardState,
+    cut: (u64, u64),
+    membership: Membership,
+}
+
+checkpointed! {
+    message!(SavedLog { 1 hard_state, 2 cut, 3 membership });
+}
+
 impl Log {
+    pub(crate) fn save(&self) -> SavedLog {
+        let Self { hard_state, entries: _, cut_index, cut_term, snapshot: _, membership } = self;
+        SavedLog { hard_state: *hard_state, cut: (*cut_index, *cut_term), membership: membership.clone() }
+    }
+
+    /// The entries in memory.
+    pub(crate) fn saved_entries(&self) -> Vec<LogEntry> {
+        self.entries.iter().map(from_raft).collect()
+    }
+
+    /// The log of a checkpoint.
+    ///
+    /// # Errors
+    /// The parts do not fit together.
+    pub(crate) fn restored(
+        SavedLog { hard_state, cut: (cut_index, cut_term), membership }: SavedLog,
+        snapshot: Option<Snapshot>,
+        entries: Vec<LogEntry>,
+        applied: u64,
+    ) -> Result<Self, String> {
+        let is_complete =
+            entries.iter().zip(1..).all(|(entry, place)| entry.index.checked_sub(place) == Some(cut_index));
+        let entries = entries.into_iter().map(to_raft).collect();
+        let log = Self { hard_state, entries, cut_index, cut_term, snapshot, membership };
+        if is_complete
+            && [cut_index, log.snapshot_index(), applied, hard_state.commit, log.last()].is_sorted()
+        {
+            return Ok(log);
+        }
+        Err("its log has a gap".into())
+    }
+
     /// Opens the log with the content of the disk.
     ///
     /// # Errors

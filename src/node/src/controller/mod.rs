@@ -10,6 +10,7 @@
 //! | `ready` | from what raft-rs has ready to effects |
 //! | `apply` | committed entries and snapshots applied to the state |
 //! | `backups` | snapshots for backups |
+//! | `checkpoint`, `notes` | the controller's part of the flight record |
 //! | `compaction` | snapshots of the node's own state |
 //! | `snapshot_transfer` | snapshots sent between members in chunks |
 //! | `queries` | reads of the state |
@@ -18,10 +19,12 @@
 
 mod apply;
 mod backups;
+mod checkpoint;
 mod compaction;
 mod consensus;
 mod leader;
 mod log;
+mod notes;
 mod queries;
 mod ready;
 mod snapshot_transfer;
@@ -45,6 +48,7 @@ use crate::effects::Event;
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::message::SnapshotChunk;
+use crate::notes::Note;
 use crate::probes::Probe;
 use crate::rng::Rng;
 use crate::state::State;
@@ -286,6 +290,7 @@ impl Controller {
     fn step_down(&mut self, leader: LeaderState, ctx: &mut Context<'_>) {
         ctx.hit_if(!self.membership().voters_outgoing.is_empty(), Probe::SteppedDownInJoint);
         ctx.hit_if(self.transfers.is_sending(), Probe::SteppedDownWithSnapshot);
+        self.note_silent_voters(&leader, ctx);
         leader.close(ctx);
         self.transfers.stop_sending();
         ctx.event(Event::LostLeadership { term: self.consensus.term() });
@@ -295,6 +300,7 @@ impl Controller {
         let term = self.consensus.term();
         ctx.hit(Probe::Elected);
         ctx.event(Event::BecameLeader { term });
+        ctx.note(Note::Elected { term });
         let since = self.consensus.earlier_led_until();
         let mut leader = LeaderState::new(term, ctx.now.boot);
         let hosts = self.state.iter().flat_map(|state| &state.hosts);

@@ -12,7 +12,7 @@ use crate::error::RequestError;
 use crate::ids::{NodeId, Revision};
 use crate::level::Level;
 use crate::request::{ClusterView, MemberView, PersonView, Read, Reply, Response, Role, VmPage, VmView};
-use crate::secrets::Secrets;
+use crate::secrets::{OpenKeyring, Secrets};
 use crate::spec::{VmName, VmSpec};
 use crate::state::scheduler::Reservations;
 use crate::state::{Host, State, Vm};
@@ -81,7 +81,10 @@ impl Controller {
                     state.permit(caller, UserRole::Admin)?;
                 }
                 secrets.validate().map_err(|reason| RequestError::InvalidSpec { reason })?;
-                Ok(Response::ChangedSecrets { revision, names: changed_secrets(state, vm, secrets, ctx) })
+                let me = ctx.id();
+                let names =
+                    ctx.confidentially(|key| changed_secrets(vm, secrets, state.keyring.open(me, key)));
+                Ok(Response::ChangedSecrets { revision, names })
             }
             Read::Caller => Ok(Response::Caller { name: identity.name, role: identity.role }),
         }
@@ -187,9 +190,8 @@ fn list(state: &State, page: &VmPage, without_payloads: bool, listed: &mut u64) 
 }
 
 /// The names of the secrets that differ from `new`. All differ if this node cannot open them.
-fn changed_secrets(state: &State, vm: &Vm, new: &Secrets, ctx: &Context<'_>) -> Vec<String> {
+fn changed_secrets(vm: &Vm, new: &Secrets, keyring: Option<OpenKeyring>) -> Vec<String> {
     let sealed = &vm.newest_spec().secrets;
-    let keyring = state.keyring.open(ctx.id(), &ctx.me.config.private_key);
     let old = keyring.and_then(|keyring| keyring.unseal(&vm.name, sealed)).unwrap_or_default();
     let new = new.keeping(&old);
     let names: BTreeSet<&str> = sealed.names().chain(new.names()).collect();

@@ -19,6 +19,8 @@ use crate::time::{Duration, Time};
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// The transfer is aborted after a chunk was sent this often.
 const TRIES_MAX: u32 = 10;
+/// The most bytes of a transfer that a checkpoint may copy.
+const SAVED_LEN_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 struct Outgoing {
@@ -61,6 +63,23 @@ pub(crate) struct Received {
 pub(crate) struct Transfers {
     outgoing: BTreeMap<NodeId, Outgoing>,
     incoming: Option<Incoming>,
+}
+
+checkpointed! {
+    message!(Transfers { 1 outgoing, 2 incoming });
+    message!(Outgoing { 1 message, 2 data, 3 crc, 4 offset, 5 sent, 6 tries });
+    // The next chunk decodes the state again.
+    message!(Incoming { 1 from, 2 term, 3 index, 4 len, 5 crc, 6 data as byte_vector, 7 written } => {
+        let (mut received_crc, decoder) = (crc32fast::Hasher::new(), Ok(StateDecoder::default()));
+        received_crc.update(&data);
+        Self { from, term, index, len, crc, data, received_crc, decoder, written }
+    });
+}
+
+impl Incoming {
+    fn is_outdated(&self, term: u64, applied: u64) -> bool {
+        self.term < term || self.index <= applied
+    }
 }
 
 impl Transfers {
@@ -219,6 +238,17 @@ impl Transfers {
 
     pub(crate) fn next_repeat(&self) -> Option<Time> {
         self.outgoing.values().map(|out| out.sent + REPEAT_AFTER).min()
+    }
+
+    /// Whether a checkpoint would take too long. It leaves out a snapshot from before `term`, or up to `applied`.
+    pub(crate) fn is_too_large_to_save(&self, term: u64, applied: u64) -> bool {
+        let incoming = self.incoming.iter().filter(|incoming| !incoming.is_outdated(term, applied));
+        let lens = incoming.map(|incoming| incoming.data.len());
+        lens.chain(self.outgoing.values().map(|out| out.data.len())).any(|len| len > SAVED_LEN_MAX)
+    }
+
+    pub(crate) fn forget_outdated(&mut self, term: u64, applied: u64) {
+        self.incoming.take_if(|incoming| incoming.is_outdated(term, applied));
     }
 
     pub(crate) fn is_sending(&self) -> bool {

@@ -84,6 +84,20 @@ impl Write {
     }
 }
 
+impl ChangeKind {
+    /// Whether the target of such a change is a VM.
+    #[must_use]
+    pub fn is_of_vm(self) -> bool {
+        use ChangeKind::{
+            VmCreated, VmDeleted, VmMoved, VmPaused, VmResumed, VmStarted, VmStopped, VmUpdated,
+        };
+        matches!(
+            self,
+            VmCreated | VmStarted | VmStopped | VmDeleted | VmUpdated | VmMoved | VmPaused | VmResumed
+        ) || self == Self::VolumesChosen
+    }
+}
+
 /// The newest changes. The oldest is dropped first.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {

@@ -11,6 +11,7 @@ pub mod live_moves;
 mod moves;
 pub mod new_cluster;
 mod object;
+mod outline;
 mod people;
 mod ranking;
 mod reports;
@@ -236,7 +237,8 @@ impl State {
     }
 
     /// The lowest ID above those of all hosts so far.
-    pub(crate) fn next_id(&self) -> NodeId {
+    #[must_use]
+    pub fn next_id(&self) -> NodeId {
         let used = self.hosts.last_key_value().map(|(node, _)| *node).max(self.removed.last().copied());
         NodeId(used.map_or(1, |node| node.0.saturating_add(1)))
     }

@@ -21,6 +21,7 @@ mod live_move;
 mod private_network;
 mod scrape;
 mod start;
+mod what_if;
 mod writes;
 
 use std::fmt;

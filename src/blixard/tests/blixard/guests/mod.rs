@@ -203,6 +203,7 @@ impl Member {
         };
         let stand_in = guests.clone();
         let parts = Parts {
+            recorder: None,
             clock: HostClock,
             open_disk: || Ok(MemoryDisk::default()),
             open_hypervisor: move |sink: Sink| {

@@ -12,7 +12,7 @@ use crate::error::RequestError;
 use crate::ids::NodeId;
 use crate::probes::Probe;
 use crate::request::{Reply, Request, Response, Write};
-use crate::secrets::Secrets;
+use crate::secrets::{OpenKeyring, Secrets};
 use crate::spec::{VmName, VmSpec, Wanted};
 use crate::state::Vm;
 use crate::state::apply::fingerprint;
@@ -91,31 +91,35 @@ impl Leader<'_> {
     }
 
     /// The write as the log may contain it.
-    fn with_sealed_secrets(&self, write: &Write, ctx: &Context<'_>) -> Option<Write> {
-        let mut write = write.clone();
-        if let Write::CreateVm { name, spec } | Write::UpdateVm { name, spec, .. } = &mut write
+    fn with_sealed_secrets(&self, write: &Write, ctx: &mut Context<'_>) -> Option<Write> {
+        let (mut write, me) = (write.clone(), ctx.id());
+        let is_update = matches!(write, Write::ApplyVm { .. });
+        if let Write::CreateVm { name, spec }
+        | Write::UpdateVm { name, spec, .. }
+        | Write::ApplyVm { name, spec, .. } = &mut write
             && !spec.secrets.is_empty()
         {
-            let keyring = self.state.keyring.open(ctx.id(), &ctx.me.config.private_key)?;
-            let unique = (self.leader_state.term, self.consensus.last_index());
-            let secrets = keyring.seal(name, &spec.secrets, unique)?;
-            *spec = spec.with_secrets(|_| Some(secrets));
-        }
-        if let Write::ApplyVm { name, spec, .. } = &mut write {
-            let secrets = self.sealed_for_update(name, spec, ctx)?;
+            let seal = if is_update { Self::sealed_for_update } else { Self::sealed };
+            let secrets = ctx.confidentially(|key| {
+                let keyring = self.state.keyring.open(me, key);
+                keyring.and_then(|keyring| seal(self, name, spec, &keyring)).unwrap_or_default()
+            });
+            let secrets = Some(secrets).filter(|secrets| !secrets.is_empty())?;
             *spec = spec.with_secrets(|_| Some(secrets));
         }
         Some(write)
     }
 
+    fn sealed(&self, name: &VmName, new: &VmSpec, keyring: &OpenKeyring) -> Option<Secrets> {
+        keyring.seal(name, &new.secrets, (self.leader_state.term, self.consensus.last_index()))
+    }
+
     /// Secrets that do not change keep their sealed form, so that the VM needs no restart for them.
-    fn sealed_for_update(&self, name: &VmName, new: &VmSpec, ctx: &Context<'_>) -> Option<Secrets> {
-        if new.secrets.is_empty() {
-            return Some(Secrets::default());
-        }
+    fn sealed_for_update(&self, name: &VmName, new: &VmSpec, keyring: &OpenKeyring) -> Option<Secrets> {
         // A new leader may not have applied the newest secrets yet.
-        let keyring =
-            self.state.keyring.open(ctx.id(), &ctx.me.config.private_key).filter(|_| self.is_up_to_date())?;
+        if !self.is_up_to_date() {
+            return None;
+        }
         // With another hypervisor, an operator could read the secrets of a VM that only admins may change.
         let known = self.state.vm(name).into_iter().flat_map(|vm| [vm.newest_spec(), &vm.spec]);
         let known = known.filter(|spec| spec.hypervisor == new.hypervisor);

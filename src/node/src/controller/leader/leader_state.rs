@@ -98,6 +98,23 @@ pub(crate) struct Confirmation {
     pub(crate) heartbeats: Vec<(NodeId, PendingHeartbeat)>,
 }
 
+checkpointed! {
+    message!(LeaderState {
+        1 term, 2 leases, 3 reads, 4 proposals, 5 pending_tasks, 6 retries, 7 hosts_to_wake,
+        8 maintenance_due, 9 secrets_wait, 10 maintain_at, 11 survey, 12 make_room_at, 13 room_tries
+    });
+    message!(Proposal { 1 index, 2 purpose });
+    one_of!(Purpose { 1 Client(write), 2 Task(task) });
+    message!(ClientWrite { 1 requester, 2 id, 3 write, 4 tries });
+    one_of!(Task {
+        1 AddHost(node), 2 UpdateHost(node), 3 DropHost(node), 4 MarkLost(node), 5 MarkAvailable(node),
+        6 RecordReports(node), 7 RecordVolumes(node), 8 AssignVms {}, 9 RaiseLevel {}, 10 SetLease {},
+        11 ShareKeyring {}
+    });
+    message!(ReadQueue { 1 waiting, 2 in_progress, 3 confirmations });
+    message!(Confirmation { 1 id, 2 reads, 3 heartbeats });
+}
+
 impl ReadQueue {
     pub(crate) fn len(&self) -> usize {
         self.waiting.len() + self.in_progress.as_ref().map_or(0, |confirmation| confirmation.reads.len())

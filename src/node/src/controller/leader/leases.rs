@@ -18,6 +18,8 @@ use crate::ids::{Generation, NodeId, Revision};
 use crate::level::Level;
 use crate::message::{Assignment, Body, Heartbeat, HeartbeatAck, Nonce};
 use crate::probes::Probe;
+use crate::secrets::Secrets;
+use crate::spec::VmName;
 use crate::state::State;
 use crate::time::{Duration, Time};
 
@@ -77,6 +79,15 @@ pub(crate) struct Leases {
     members_version: u64,
 }
 
+checkpointed! {
+    message!(PendingHeartbeat { 1 nonce, 2 sent, 3 assignments_revision, 4 level, 5 received, 6 specs });
+    message!(Lease {
+        1 granted, 2 last_heartbeat, 3 called_at, 4 newest, 5 pending, 6 unacknowledged, 7 receives_answers,
+        8 members_version, 9 members_sent
+    });
+    message!(Leases { 1 hosts, 2 answer_at, 3 check_at, 4 elected, 5 length_set, 6 members_version });
+}
+
 impl Leases {
     pub(crate) fn new(elected: Time) -> Self {
         Self {
@@ -127,6 +138,13 @@ impl Leases {
 
     pub(crate) fn last_heartbeat(&self, node: NodeId) -> Option<Time> {
         self.hosts.get(&node)?.last_heartbeat
+    }
+
+    /// The time since the host's last heartbeat, or else since the last lease that it may have got.
+    pub(crate) fn silence(&self, node: NodeId, now: Time) -> Duration {
+        self.hosts
+            .get(&node)
+            .map_or(Duration::ZERO, |lease| now.since(lease.last_heartbeat.unwrap_or(lease.granted)))
     }
 
     /// The hosts that must be told now how to reach the voters, lost ones included. Each silent host is
@@ -350,12 +368,20 @@ fn assignments(
             assignment.spec = None;
         }
     }
-    if assignments.iter().any(has_secrets)
-        && let Some(keyring) = state.keyring.open(ctx.id(), &ctx.me.config.private_key)
-    {
-        // Nobody needs secrets to remove the data of a VM.
-        for Assignment { name, spec, .. } in assignments.iter_mut().filter(|assignment| !assignment.purge) {
-            *spec = spec.take().map(|spec| spec.with_secrets(|secrets| keyring.unseal(name, secrets)));
+    let me = ctx.id();
+    // Nobody needs secrets to remove the data of a VM.
+    let mut needy =
+        assignments.iter().filter(|assignment| has_secrets(assignment) && !assignment.purge).peekable();
+    if needy.peek().is_some() {
+        let mut opened: BTreeMap<VmName, Secrets> = ctx.confidentially(|key| {
+            let keyring = state.keyring.open(me, key);
+            let open = |Assignment { name, spec, .. }: &Assignment| {
+                Some((name.clone(), keyring.as_ref()?.unseal(name, &spec.as_ref()?.secrets)?))
+            };
+            needy.filter_map(open).collect()
+        });
+        for Assignment { name, spec, .. } in &mut assignments {
+            *spec = spec.take().map(|spec| spec.with_secrets(|_| opened.remove(name)));
         }
     }
     assignments

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::message::Body;
+use crate::notes::Note;
 use crate::probes::Probe;
 use crate::secrets::{Keyring, Reader};
 use crate::state::{Host, Vm};
@@ -63,6 +64,10 @@ impl Leader<'_> {
         let is_pending = |node: NodeId| pending.contains(&Task::MarkLost(node));
         for node in self.leader_state.leases.expired(self.state, is_pending, ctx.now.boot) {
             self.propose_task(Task::MarkLost(node), Action::MarkHostLost { node }, ctx);
+            ctx.note(Note::Silent {
+                host: node,
+                silent_for: self.leader_state.leases.silence(node, ctx.now.boot),
+            });
         }
     }
 
@@ -171,8 +176,10 @@ impl Leader<'_> {
         let readers: Vec<_> = nodes.into_iter().filter_map(reader).chain(operator).collect();
         let is_member = |node| self.state.hosts.contains_key(&node);
         let unique = (self.leader_state.term, self.consensus.last_index());
-        let own = (ctx.id(), &ctx.me.config.private_key);
-        if let Some(change) = self.state.keyring.next_change(own, &readers, is_member, unique) {
+        let (me, keyring) = (ctx.id(), &self.state.keyring);
+        if let Some(change) =
+            ctx.confidentially(|key| keyring.next_change((me, key), &readers, is_member, unique))
+        {
             self.propose_task(Task::ShareKeyring, Action::ChangeKeyring(change), ctx);
         }
     }

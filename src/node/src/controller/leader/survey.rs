@@ -24,6 +24,10 @@ pub(crate) struct Survey {
     stranded: BTreeMap<NodeId, Vec<VmName>>,
 }
 
+checkpointed! {
+    message!(Survey { 1 due, 2 last, 3 stranded });
+}
+
 impl Survey {
     pub(crate) fn stranded(&self, node: NodeId) -> &[VmName] {
         self.stranded.get(&node).map_or(&[], Vec::as_slice)

@@ -12,8 +12,8 @@ use crate::scenario::{CrashPoint, Fault, FaultKind, Spread, When};
 
 /// A shorter silence is no outage. A node that runs has several turns and messages in this time.
 const SILENCE_MIN: Duration = Duration::from_millis(1_200);
-/// After this time without another message, a sender has given up.
-const GIVEN_UP: Duration = Duration::from_secs(4);
+/// After this time without another message, a sender has stopped trying.
+const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// A fault of one host, or of the link between two.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,7 @@ impl Outages {
 
     pub(super) fn sent(&mut self, from: NodeId, to: NodeId, at: Time) {
         let pair = (from.min(to), from.max(to));
-        if self.unanswered.get(&pair).is_some_and(|row| at.since(row.last) > GIVEN_UP) {
+        if self.unanswered.get(&pair).is_some_and(|row| at.since(row.last) > RETRY_MAX) {
             self.arrived(from, to, at);
         }
         self.unanswered.entry(pair).or_insert(Unanswered { first: at, last: at }).last = at;
@@ -82,7 +82,7 @@ impl Outages {
         if let Some(row) =
             self.unanswered.remove(&(host, other)).filter(|row| row.last.since(row.first) >= SILENCE_MIN)
         {
-            let until = Some(if at.since(row.last) > GIVEN_UP { row.last } else { at });
+            let until = Some(if at.since(row.last) > RETRY_MAX { row.last } else { at });
             self.of_links.push(Outage { kind: FaultKind::Partition, host, other, from: row.first, until });
         }
     }
@@ -95,7 +95,7 @@ impl Outages {
         // All records end at about the same time.
         self.of_hosts.retain(|outage| {
             outage.until.is_some()
-                || end.since(outage.from) >= GIVEN_UP
+                || end.since(outage.from) >= RETRY_MAX
                 || outage.kind == FaultKind::GreedyGuests
         });
         let mut links = self.unexplained_links(end);

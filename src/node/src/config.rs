@@ -75,6 +75,8 @@ pub struct RaftConfig {
 }
 
 impl RaftConfig {
+    /// The largest `election_ticks`. After a pause, a node makes up for twice as many ticks.
+    pub const ELECTION_TICKS_MAX: u64 = 10_000;
     /// The largest allowed [`RaftConfig::appends_bytes_max`]: half of the largest message. The
     /// other half is for entries above the limit, and for the rest of the message.
     pub const APPENDS_LEN_MAX: u64 = (MESSAGE_LEN_MAX / 2) as u64;

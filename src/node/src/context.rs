@@ -171,7 +171,7 @@ impl Context<'_> {
     /// Does work that needs the private key, or looks at the values of secrets. A record has neither, so a
     /// replay takes the recorded result instead.
     pub(crate) fn confidentially<T: Field + Default>(&mut self, work: impl FnOnce(&PrivateKey) -> T) -> T {
-        let source = Source::trusted(None);
+        let source = Source::recorded(None);
         let read =
             |bytes: Bytes| read_message("a result", &bytes, &source, |input| T::read(input.at(1, ""))).ok();
         let result = match &mut self.me.replayed {

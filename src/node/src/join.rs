@@ -18,7 +18,8 @@ use crate::time::{Duration, Time};
 /// The time between two requests to join.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The time from joining until a member repeats its announcement. It doubles with each repetition.
+/// The time from joining until a member repeats its announcement. It doubles with each repetition that
+/// is answered.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// The progress of joining.
@@ -40,6 +41,8 @@ pub(crate) struct Join {
     begins: bool,
     retry_at: Time,
     repeat_after: Duration,
+    /// The next `repeat_after`, if the last repetition is answered.
+    repeat_later: Duration,
     /// The leader, as the last answer named it.
     leader: Option<NodeId>,
     /// The number of requests so far. The next one goes to the next known member.
@@ -51,7 +54,7 @@ pub(crate) struct Join {
 checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
-        10 repeat_after, 11 leader, 12 tries, 13 members
+        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later
     });
 }
 
@@ -74,6 +77,7 @@ impl Join {
             begins,
             retry_at: now,
             repeat_after: REPEAT_AFTER,
+            repeat_later: Duration::ZERO,
             leader: None,
             tries: 0,
             members,
@@ -153,7 +157,8 @@ impl Join {
     fn repeat(&mut self, ctx: &mut Context<'_>, leader: Option<NodeId>) {
         let is_due = !self.refused && ctx.now.boot >= self.retry_at + self.repeat_after;
         if let Some(leader) = leader.filter(|_| is_due) {
-            self.repeat_after = Duration(2 * ctx.now.boot.since(self.retry_at).0);
+            let since = ctx.now.boot.since(self.retry_at);
+            (self.repeat_after, self.repeat_later) = (since + since.min(REPEAT_AFTER), since * 2);
             announce(leader, ctx);
         }
     }
@@ -164,7 +169,8 @@ impl Join {
         let is_new = host.labels.insert(backend_label(backend), "true".into()).is_none();
         if is_new && host.clone().announcing(ctx.level()).low_on_space(true).validate().is_ok() {
             ctx.me.config.host = host;
-            (self.retry_at, self.repeat_after) = (ctx.now.boot, RETRY_AFTER);
+            (self.retry_at, self.repeat_after, self.repeat_later) =
+                (ctx.now.boot, RETRY_AFTER, Duration::ZERO);
         }
     }
 
@@ -189,6 +195,9 @@ impl Join {
     /// Processes the answer of a member of `cluster`. If this node is a member, that is its own
     /// cluster.
     pub(crate) fn answered(&mut self, cluster: ClusterId, from: NodeId, body: Body, ctx: &mut Context<'_>) {
+        if matches!(body, Body::Joined { .. }) {
+            self.repeat_after = self.repeat_after.max(std::mem::take(&mut self.repeat_later));
+        }
         if !self.is_asking() && !matches!(body, Body::Refused { .. }) {
             return;
         }

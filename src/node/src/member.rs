@@ -1,6 +1,6 @@
 //! The member directory: how nodes find each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Incarnation, NodeId};
 use crate::key::Key;
@@ -71,18 +71,17 @@ pub(crate) fn merge_named_by(
     unconfirmed: &BTreeSet<NodeId>,
     named: Vec<Member>,
 ) {
-    let ids: BTreeSet<_> = known.iter().map(|member| member.node).collect();
+    let places: BTreeMap<_, usize> = known.iter().map(|member| member.node).zip(0..).collect();
     for mut named in named {
         named.incarnation =
             named.incarnation.filter(|_| named.node == sender.node).map(|_| sender.incarnation);
-        if !ids.contains(&named.node) {
-            if known.len() < MEMBERS_MAX {
-                known.push(named);
+        match places.get(&named.node) {
+            None if known.len() < MEMBERS_MAX => known.push(named),
+            Some(place) if unconfirmed.contains(&named.node) => {
+                let entry = &mut known[*place];
+                *entry = Member { incarnation: named.incarnation.or(entry.incarnation), ..named };
             }
-        } else if unconfirmed.contains(&named.node)
-            && let Some(entry) = known.iter_mut().find(|member| member.node == named.node)
-        {
-            *entry = Member { incarnation: named.incarnation.or(entry.incarnation), ..named };
+            _ => {}
         }
     }
 }

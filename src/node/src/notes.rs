@@ -92,6 +92,6 @@ pub fn write_notes<'a>(bytes: &mut Vec<u8>, notes: impl IntoIterator<Item = &'a 
 /// # Errors
 /// When the bytes are no notes that this version knows.
 pub fn read_notes(bytes: &[u8]) -> Result<Vec<Noted>, CodecError> {
-    let source = Source::trusted(None);
+    let source = Source::recorded(None);
     read_message("notes", bytes, &source, |input| Field::read(input.at(1, "a note"))).map_err(|error| *error)
 }

@@ -103,6 +103,10 @@ impl NodeConfig {
         {
             return bad("the tick must be longer than 0, and an election longer than a heartbeat");
         }
+        if raft.election_ticks > RaftConfig::ELECTION_TICKS_MAX {
+            let (ticks, max) = (raft.election_ticks, RaftConfig::ELECTION_TICKS_MAX);
+            return bad(format!("election_ticks {ticks} must be at most {max}"));
+        }
         if raft.chunk_bytes == 0 || raft.snapshot_every == 0 || raft.inflight_max == 0 {
             return bad("chunk_bytes, snapshot_every and inflight_max must not be 0");
         }

@@ -103,7 +103,7 @@ impl Checkpoint {
     /// # Errors
     /// When the bytes are no checkpoint, or one of another version.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (what, source) = ("a checkpoint", Source::trusted(Some(bytes)));
+        let (what, source) = ("a checkpoint", Source::recorded(Some(bytes)));
         let origin = read_message(what, bytes, &source, |input| Origin::read(input.at(1, what)));
         match origin.map_err(|error| *error)?.version {
             RECORD_VERSION => read_message(what, bytes, &source, Self::read_fields).map_err(|error| *error),
@@ -139,7 +139,7 @@ impl Frame {
             .and_then(|(len, rest)| rest.split_at_checked(u32::from_le_bytes(*len) as usize));
         let (frame, rest) = parts.ok_or(truncated)?;
         *tape = rest;
-        read_message("a frame", frame, &Source::trusted(None), Self::read_fields).map_err(|error| *error)
+        read_message("a frame", frame, &Source::recorded(None), Self::read_fields).map_err(|error| *error)
     }
 }
 

@@ -5,6 +5,7 @@
 //! came with an acknowledgement. The hypervisor gets the end of the lease as the deadline of each
 //! VM. It kills the VM then, even if the agent has failed.
 
+mod directory;
 mod health;
 mod live_moves;
 mod reconcile;
@@ -19,10 +20,8 @@ use crate::config::Settings;
 use crate::context::Context;
 use crate::effects::Event;
 use crate::hypervisor::{Guest, HypervisorRequest, NO_DEADLINE, Run, VmReport};
-use crate::ids::{Incarnation, NodeId, OpId, Revision, VmId};
-use crate::key::Key;
+use crate::ids::{NodeId, OpId, Revision, VmId};
 use crate::level::Level;
-use crate::member::{self, Member, Peer};
 use crate::message::{Assignment, Body, Heartbeat, HeartbeatAck, Nonce};
 use crate::notes::{Note, VmNews};
 use crate::probes::Probe;
@@ -157,26 +156,6 @@ impl Agent {
         self.vms
             .values()
             .filter_map(|local| local.guest.as_ref().filter(|guest| local.run() == Some(guest.run)))
-    }
-
-    /// The member directory.
-    pub(crate) fn members(&self) -> &[Member] {
-        &self.record.members
-    }
-
-    /// Whether the node may not be a member, because only other members have named it.
-    pub(crate) fn is_unconfirmed(&self, node: NodeId) -> bool {
-        self.unconfirmed.contains(&node)
-    }
-
-    /// The incarnation of a member, if the directory has it.
-    pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
-        self.record.members.iter().find(|member| member.node == node)?.incarnation
-    }
-
-    /// The key of a member, if the directory has it.
-    pub(crate) fn key_of(&self, node: NodeId) -> Option<Key> {
-        self.record.members.iter().find(|member| member.node == node)?.key
     }
 
     /// Whether `since` is so long ago that the leader must have failed, if it has not answered since.
@@ -432,33 +411,6 @@ impl Agent {
             self.leader = Some(leader);
             self.last_contact = now;
             self.urgent = true;
-        }
-    }
-
-    /// Adds members from a directory that may be old or wrong. Only a leader's directory removes
-    /// members.
-    pub(crate) fn merge_members(&mut self, from: Peer, named: Vec<Member>, ctx: &mut Context<'_>) {
-        let mut members = self.record.members.clone();
-        member::merge_named_by(from, &mut members, &self.unconfirmed, named);
-        self.unconfirmed.extend(members[self.record.members.len()..].iter().map(|member| member.node));
-        self.set_members(members, ctx);
-    }
-
-    /// Uses the directory of a leader.
-    pub(crate) fn replace_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
-        if !members.is_empty() {
-            // The network may have got another directory since, from an old replica or from a redirect.
-            ctx.out.directory = Some(members.clone());
-            self.unconfirmed.clear();
-            self.set_members(members, ctx);
-        }
-    }
-
-    fn set_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
-        if members != self.record.members {
-            self.record.members = members;
-            self.write_record(ctx);
-            ctx.out.directory = Some(self.record.members.clone());
         }
     }
 

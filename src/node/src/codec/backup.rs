@@ -44,7 +44,7 @@ pub(crate) fn encode_backup_head(snapshot: &Snapshot) -> Bytes {
 pub(crate) fn decode_backup(file: &Bytes) -> Result<Snapshot, CodecError> {
     let incomplete = || CodecError::Truncated { what: WHAT, len: file.len() };
     let Some(rest) = file.strip_prefix(MAGIC) else {
-        return Err(CodecError::malformed(WHAT, "the file is not one"));
+        return Err(CodecError::malformed(WHAT, "the file has another format"));
     };
     let (len, rest) = rest.split_first_chunk().ok_or_else(incomplete)?;
     let (head, data) = rest.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(incomplete)?;

@@ -54,6 +54,9 @@ pub(crate) fn encode(message: &impl MessageFields) -> Vec<u8> {
 /// Empty items need two bytes in a message, and a hundred in memory.
 const MEMORY_PER_BYTE: usize = 4;
 
+/// The memory for the lists in a frame or a checkpoint, in bytes.
+const RECORDED_MEMORY_MAX: usize = 256 << 20;
+
 /// Decodes at most `max` bytes.
 pub(crate) fn decode<T: MessageFields>(
     what: &'static str,
@@ -79,6 +82,11 @@ impl<'a> Source<'a> {
     /// A message that this node has written itself, or the leader.
     pub(crate) fn trusted(buffer: Option<&'a Bytes>) -> Self {
         Self { buffer, memory_left: Cell::new(usize::MAX) }
+    }
+
+    /// A part of a flight record. Its file may come from anybody.
+    pub(crate) fn recorded(buffer: Option<&'a Bytes>) -> Self {
+        Self { buffer, memory_left: Cell::new(RECORDED_MEMORY_MAX) }
     }
 }
 

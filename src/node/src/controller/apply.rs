@@ -103,7 +103,9 @@ impl Controller {
             hosts != state.hosts.len() || matches!(command.action, Action::AddHost { .. });
         if let Some(leader) = &mut self.leader_state {
             leader.maintenance_due = true;
-            if hosts != state.hosts.len() || before != listed(state) {
+            if hosts < state.hosts.len() {
+                leader.leases.member_added();
+            } else if hosts != state.hosts.len() || before != listed(state) {
                 leader.leases.members_changed();
             }
             leader.hosts_to_wake.extend(applied.changed_hosts);

@@ -47,6 +47,9 @@ impl Node {
     pub fn resume(checkpoint: &Checkpoint) -> Result<Self, OpenError> {
         let corrupt = |reason: String| OpenError::Corrupt { reason };
         let (mut node, recorded) = Self::read(checkpoint).map_err(|error| corrupt(error.to_string()))?;
+        if node.now.boot > checkpoint.origin.at.boot {
+            return Err(corrupt("its node has had a later turn".into()));
+        }
         if node.controller.rebuild_state()?.map(State::hash) != recorded {
             return Err(corrupt("its log leads to another state than the node had".into()));
         }
@@ -88,6 +91,6 @@ impl Node {
             let controller = input.message(|input| Controller::load(input, config, checkpoint))?;
             Ok((Self { me, controller, agent, join, forwards, shut_down_by, fresh, now }, state_hash))
         };
-        read_message("a checkpoint", &checkpoint.node, &Source::trusted(None), read).map_err(|error| *error)
+        read_message("a checkpoint", &checkpoint.node, &Source::recorded(None), read).map_err(|error| *error)
     }
 }

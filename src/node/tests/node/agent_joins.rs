@@ -49,9 +49,19 @@ fn member_repeats_its_announcement_at_growing_intervals() {
     let before = agent.join_targets().len();
     let repeated = [20, 20, 10, 20, 40, 20].map(|seconds| {
         agent.run(secs(seconds));
+        agent.deliver(1, joined());
         agent.join_targets().len() - before
     });
     assert_eq!(repeated, [0, 1, 1, 2, 2, 3]);
+}
+
+#[test]
+fn announcement_without_an_answer_is_repeated_each_half_minute() {
+    let mut agent = TestAgent::running(to_run_with_policy(RestartPolicy::Never));
+    agent.deliver(1, joined());
+    let before = agent.join_targets().len();
+    agent.run(secs(320));
+    assert_eq!(agent.join_targets().len() - before, 10);
 }
 
 #[test]

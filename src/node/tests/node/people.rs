@@ -3,7 +3,7 @@
 use blixard_node::access::{Person, PersonName, UserRole};
 use blixard_node::state::{Author, ChangeKind, People};
 
-use crate::cluster::{Cluster, clock, turn_of};
+use crate::cluster::Cluster;
 use crate::leader_fixture::{Setup, TestLeader};
 use crate::prelude::*;
 use crate::state_fixture::{TestState, generation_of, host};
@@ -227,15 +227,15 @@ fn every_member_gives_a_person_what_the_role_permits() {
 #[test]
 fn request_of_a_stranger_is_not_logged() {
     let (mut cluster, leader, _) = Cluster::three();
-    let id = cluster.next_id();
-    let now = clock(cluster.now);
-    let node = cluster.machines.get_mut(&leader).unwrap().node.as_mut().unwrap();
-    for write in [create_with("qemu"), log_in(STRANGER)] {
-        let request = Box::new(Request::Write { id, write });
-        let input = Input::Request { ticket: Ticket(1), caller: Caller::Key(STRANGER), request };
-        let out = turn_of(node, now, vec![input]);
-        assert!(matches!(out.replies[..], [(_, Err(_))]) && out.writes.append.is_empty(), "{out:?}");
+    cluster.run(secs(5));
+    let before = cluster.node(leader).consensus().last_index;
+    for (write, error) in
+        [(create_with("qemu"), RequestError::UnknownCaller), (log_in(STRANGER), RequestError::LoginInvalid)]
+    {
+        let request = Request::Write { id: cluster.next_id(), write };
+        assert_eq!(ask(&mut cluster, leader, Caller::Key(STRANGER), request), Err(error));
     }
+    assert_eq!(cluster.node(leader).consensus().last_index, before);
 }
 
 /// An earlier leader may have given the caller a role in an entry that this one has not applied yet.
@@ -251,4 +251,14 @@ fn new_leader_refuses_nobody_before_it_has_applied_all_entries() {
     assert_eq!(create(90, &mut leader), Some(Err(RequestError::NoLeader)));
     leader.resume_commits();
     assert_eq!(create(91, &mut leader), Some(Err(RequestError::UnknownCaller)));
+}
+
+#[test]
+fn leader_that_is_cut_off_refuses_nobody() {
+    let (mut cluster, leader, _) = Cluster::three();
+    cluster.isolate(leader);
+    let write = Request::Write { id: cluster.next_id(), write: create_with("qemu") };
+    let ticket = cluster.request_by(leader, Caller::Key(STRANGER), write);
+    cluster.run(secs(5));
+    assert_eq!(cluster.replies[&ticket], Err(RequestError::NoLeader));
 }

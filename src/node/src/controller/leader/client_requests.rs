@@ -47,10 +47,14 @@ impl Leader<'_> {
     }
 
     /// Refuses a request that the caller's role does not permit. A new leader does not know yet whether an
-    /// earlier one has given the caller a higher role.
-    fn forbid(&self, requester: Requester, error: RequestError, ctx: &mut Context<'_>) {
+    /// earlier one has given the caller a higher role. A later one may have, so a quorum must confirm this one.
+    fn forbid(&mut self, requester: Requester, error: RequestError, ctx: &mut Context<'_>) {
         ctx.hit(Probe::RequestForbidden);
-        ctx.answer(requester, Err(if self.is_up_to_date() { error } else { RequestError::NoLeader }));
+        if self.is_up_to_date() {
+            self.leader_state.reads.refusals.push((requester, error));
+        } else {
+            ctx.answer(requester, Err(RequestError::NoLeader));
+        }
     }
 
     fn write(&mut self, request: ClientWrite, ctx: &mut Context<'_>) {

@@ -73,7 +73,7 @@ impl Leader<'_> {
     pub(super) fn begin_confirmation(&mut self, ctx: &mut Context<'_>) {
         let leader = &mut *self.leader_state;
         let due = leader.leases.answer_at().is_some_and(|at| at <= ctx.now.boot);
-        if leader.reads.in_progress.is_some() || (!due && leader.reads.waiting.is_empty()) {
+        if leader.reads.in_progress.is_some() || !(due || leader.reads.has_clients()) {
             return;
         }
         if self.applied_term != leader.term {
@@ -84,8 +84,9 @@ impl Leader<'_> {
             return leader.leases.postpone(ctx.now.boot);
         }
         let reads = std::mem::take(&mut leader.reads.waiting);
+        let refusals = std::mem::take(&mut leader.reads.refusals);
         let heartbeats = leader.leases.take_pending();
-        leader.reads.in_progress = Some(Confirmation { id, reads, heartbeats });
+        leader.reads.in_progress = Some(Confirmation { id, reads, refusals, heartbeats });
     }
 
     /// Renews the leases that waited for a confirmation. Returns the reads that waited for it: the
@@ -105,6 +106,7 @@ impl Leader<'_> {
                 self.leader_state.leases.grant(node, &heartbeat, self.state, voters, ctx);
             }
         }
+        confirmation.refusals.into_iter().for_each(|(requester, error)| ctx.answer(requester, Err(error)));
         confirmation.reads
     }
 }

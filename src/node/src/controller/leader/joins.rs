@@ -37,7 +37,11 @@ impl Leader<'_> {
             return ctx.answer_peer(peer, Body::Refused { reason, below: Some(cluster) });
         }
         if let Err(reason) = self.check_credentials(node, spec.key(), credentials, ctx) {
-            return ctx.answer_peer(peer, Body::Refused { reason, below: None });
+            // A new leader may not have applied yet that the host, or the one that invited it, has joined.
+            if self.is_up_to_date() {
+                ctx.answer_peer(peer, Body::Refused { reason, below: None });
+            }
+            return;
         }
         // Only heartbeats say whether a host is low on disk space.
         let is_low = self.state.hosts.get(&node).is_some_and(|host| host.spec.is_low_on_space());

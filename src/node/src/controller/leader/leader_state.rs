@@ -81,11 +81,12 @@ pub(crate) enum Task {
     ShareKeyring,
 }
 
-/// Reads and heartbeats that wait for a quorum to confirm that this node still leads. One
+/// Reads, refusals and heartbeats that wait for a quorum to confirm that this node still leads. One
 /// confirmation is in progress at a time. It serves everything that arrived before it began.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     pub(crate) waiting: Vec<(Requester, Read)>,
+    pub(crate) refusals: Vec<(Requester, RequestError)>,
     pub(crate) in_progress: Option<Confirmation>,
     confirmations: u64,
 }
@@ -95,6 +96,7 @@ pub(crate) struct ReadQueue {
 pub(crate) struct Confirmation {
     pub(crate) id: u64,
     pub(crate) reads: Vec<(Requester, Read)>,
+    pub(crate) refusals: Vec<(Requester, RequestError)>,
     pub(crate) heartbeats: Vec<(NodeId, PendingHeartbeat)>,
 }
 
@@ -111,13 +113,19 @@ checkpointed! {
         6 RecordReports(node), 7 RecordVolumes(node), 8 AssignVms {}, 9 RaiseLevel {}, 10 SetLease {},
         11 ShareKeyring {}
     });
-    message!(ReadQueue { 1 waiting, 2 in_progress, 3 confirmations });
-    message!(Confirmation { 1 id, 2 reads, 3 heartbeats });
+    message!(ReadQueue { 1 waiting, 2 in_progress, 3 confirmations, 4 refusals });
+    message!(Confirmation { 1 id, 2 reads, 3 heartbeats, 4 refusals });
 }
 
 impl ReadQueue {
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len() + self.in_progress.as_ref().map_or(0, |confirmation| confirmation.reads.len())
+        let confirming = self.in_progress.as_ref().map_or(0, |them| them.reads.len() + them.refusals.len());
+        self.waiting.len() + self.refusals.len() + confirming
+    }
+
+    /// Whether a client waits for the next confirmation.
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.waiting.is_empty() || !self.refusals.is_empty()
     }
 
     /// An ID for the next confirmation, unique within the term.
@@ -179,6 +187,10 @@ impl LeaderState {
                 let reason = "the leader stepped down before the request was committed".into();
                 ctx.answer(write.requester, Err(RequestError::Unknown { reason }));
             }
+        }
+        let refused = self.reads.in_progress.iter().flat_map(|confirmation| &confirmation.refusals);
+        for (requester, _) in self.reads.refusals.iter().chain(refused) {
+            ctx.answer(*requester, Err(RequestError::NoLeader));
         }
         let confirming = self.reads.in_progress.into_iter().flat_map(|confirmation| confirmation.reads);
         for (requester, _) in self.reads.waiting.into_iter().chain(confirming) {

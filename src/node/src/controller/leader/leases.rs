@@ -32,6 +32,9 @@ const RETRY: Duration = Duration::from_millis(100);
 /// this, or of the number of hosts if that is higher. So its share of the traffic does not grow with the cluster.
 /// A changed directory is sent at once, and again until the host confirms that answer.
 const MEMBERS_EVERY: u64 = 16;
+/// The most hosts that learn of new members in one round of heartbeats. A thousand hosts would otherwise get
+/// a million entries at once for each host that joins.
+const TOLD_PER_ROUND: u64 = 64;
 
 /// A heartbeat that is not answered yet.
 #[derive(Clone, Debug)]
@@ -63,6 +66,8 @@ struct Lease {
     members_version: u64,
     /// The answer that contained it, until the host has confirmed that answer or a later one.
     members_sent: Option<u64>,
+    /// The version that the host has if that answer was lost.
+    members_before: u64,
 }
 
 /// The leases of all hosts, since this leader's election.
@@ -77,15 +82,40 @@ pub(crate) struct Leases {
     /// The time from which on all leases have the length that the state says.
     length_set: Time,
     members_version: u64,
+    /// The newest version of the member directory that did more than add a host. It cannot wait.
+    urgent_version: u64,
 }
 
 checkpointed! {
     message!(PendingHeartbeat { 1 nonce, 2 sent, 3 assignments_revision, 4 level, 5 received, 6 specs });
     message!(Lease {
         1 granted, 2 last_heartbeat, 3 called_at, 4 newest, 5 pending, 6 unacknowledged, 7 receives_answers,
-        8 members_version, 9 members_sent
+        8 members_version, 9 members_sent, 10 members_before
     });
-    message!(Leases { 1 hosts, 2 answer_at, 3 check_at, 4 elected, 5 length_set, 6 members_version });
+    message!(Leases {
+        1 hosts, 2 answer_at, 3 check_at, 4 elected, 5 length_set, 6 members_version, 7 urgent_version
+    });
+}
+
+impl Lease {
+    /// Whether the answer to heartbeat `sequence` contains the member directory. If so, it counts as sent.
+    fn takes_members(
+        &mut self,
+        node: NodeId,
+        sequence: u64,
+        (newest, urgent): (u64, u64),
+        hosts: u64,
+    ) -> bool {
+        let is_its_turn = sequence.wrapping_add(node.0).is_multiple_of(hosts.div_ceil(TOLD_PER_ROUND));
+        let is_due = self.members_version < if is_its_turn { newest } else { urgent };
+        if is_due {
+            if self.members_sent.replace(sequence).is_none() {
+                self.members_before = self.members_version;
+            }
+            self.members_version = newest;
+        }
+        is_due || sequence.is_multiple_of(MEMBERS_EVERY.max(hosts))
+    }
 }
 
 impl Leases {
@@ -97,6 +127,7 @@ impl Leases {
             elected,
             length_set: elected,
             members_version: 1,
+            urgent_version: 1,
         }
     }
 
@@ -122,6 +153,7 @@ impl Leases {
             receives_answers: false,
             members_version: 0,
             members_sent: None,
+            members_before: 0,
         })
     }
 
@@ -161,7 +193,13 @@ impl Leases {
         silent
     }
 
+    /// A member has left or moved, or the voters have changed.
     pub(crate) fn members_changed(&mut self) {
+        self.members_version += 1;
+        self.urgent_version = self.members_version;
+    }
+
+    pub(crate) fn member_added(&mut self) {
         self.members_version += 1;
     }
 
@@ -197,9 +235,11 @@ impl Leases {
         }
         let is_new = nonce.process != lease.newest.process;
         let members_sent = lease.members_sent.take_if(|sent| is_new || *sent <= acknowledged);
-        if is_new || members_sent.is_some_and(|sent| sent != acknowledged) {
-            // The host may not have the directory.
+        // In both cases, the host may not have the directory.
+        if is_new {
             lease.members_version = 0;
+        } else if members_sent.is_some_and(|sent| sent != acknowledged) {
+            lease.members_version = lease.members_before;
         }
         lease.last_heartbeat = Some(now);
         lease.newest = nonce;
@@ -231,7 +271,7 @@ impl Leases {
         voters: &[NodeId],
         ctx: &mut Context<'_>,
     ) {
-        let members_version = self.members_version;
+        let versions = (self.members_version, self.urgent_version);
         let Some(lease) = self.hosts.get_mut(&node) else { return };
         let Some(host) = state.hosts.get(&node).filter(|host| !host.lost) else {
             return ctx.hit(Probe::LostBeforeGrant);
@@ -254,13 +294,7 @@ impl Leases {
             return answer_without_lease(node, (nonce, sent), assignments, None, ctx);
         }
         lease.granted = lease.granted.max(received);
-        let members_every = MEMBERS_EVERY.max(state.hosts.len() as u64);
-        let tell_members =
-            lease.members_version != members_version || nonce.sequence.is_multiple_of(members_every);
-        if lease.members_version != members_version {
-            lease.members_sent = Some(nonce.sequence);
-        }
-        lease.members_version = members_version;
+        let tell_members = lease.takes_members(node, nonce.sequence, versions, state.hosts.len() as u64);
         let ack = HeartbeatAck {
             nonce,
             sent,

@@ -122,6 +122,8 @@ impl Leader<'_> {
     fn finish_task(&mut self, task: Task, ctx: &mut Context<'_>) {
         match task {
             Task::AddHost(node) => self.welcome(node, ctx),
+            // An earlier entry may have given the host a VM, or data to remove.
+            Task::DropHost(node) if self.state.hosts.contains_key(&node) => {}
             Task::DropHost(node) => {
                 self.leader_state.leases.forget(node);
                 ctx.hit(Probe::HostDropped);

@@ -219,3 +219,14 @@ fn empty_or_too_large_snapshot_is_refused() {
     assert_eq!(with_len(codec::STATE_LEN_MAX as u64 + 1), (vec![], vec![]));
     assert_eq!(with_len(codec::STATE_LEN_MAX as u64), (vec![], vec![4]));
 }
+
+#[test]
+fn checkpoint_waits_while_a_large_snapshot_is_sent() {
+    let mut sender = Sender::new();
+    sender.begin(10, 5, SAVED_LEN_MAX);
+    assert!(!sender.transfers.is_too_large_to_save(5, 10));
+    sender.begin(11, 6, SAVED_LEN_MAX + 1);
+    assert!(sender.transfers.is_too_large_to_save(6, 11));
+    sender.transfers.stop_sending();
+    assert!(!sender.transfers.is_too_large_to_save(6, 11));
+}

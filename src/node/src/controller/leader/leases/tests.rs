@@ -407,6 +407,25 @@ fn members_are_sent_after_a_change_and_periodically() {
 }
 
 #[test]
+fn hosts_of_a_large_cluster_take_turns_to_learn_of_a_new_member() {
+    let mut fixture = Fixture::new();
+    let host = fixture.state.hosts[&HOST].clone();
+    fixture.state.hosts.extend((4..2 + 4 * TOLD_PER_ROUND).map(|id| (NodeId(id), host.clone())));
+    let has_members = |sequence: &u64| {
+        match sequence {
+            3 | 4 | 11 => fixture.leases.member_added(),
+            19 => fixture.leases.members_changed(),
+            _ => {}
+        }
+        // The answer to heartbeat 14 is lost.
+        let acknowledged = if *sequence == 15 { 13 } else { sequence - 1 };
+        !fixture.ask(&Heartbeat { acknowledged, ..heartbeat(*sequence) }).unwrap().members.is_empty()
+    };
+    let with_members: Vec<u64> = (1..=30).filter(has_members).collect();
+    assert_eq!(with_members, [1, 6, 14, 18, 19], "each fourth heartbeat is the turn of host 2");
+}
+
+#[test]
 fn host_below_the_feature_level_gets_the_level_and_no_lease() {
     let mut fixture = Fixture::new();
     let old = Heartbeat { level: Level::FIRST, ..heartbeat(1) };

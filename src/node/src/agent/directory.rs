@@ -1,0 +1,56 @@
+//! The agent's copy of the member directory.
+
+use super::Agent;
+use crate::context::Context;
+use crate::ids::{Incarnation, NodeId};
+use crate::key::Key;
+use crate::member::{self, Member, Peer};
+
+impl Agent {
+    /// The member directory.
+    pub(crate) fn members(&self) -> &[Member] {
+        &self.record.members
+    }
+
+    /// Whether the node may not be a member, because only other members have named it.
+    pub(crate) fn is_unconfirmed(&self, node: NodeId) -> bool {
+        self.unconfirmed.contains(&node)
+    }
+
+    /// The incarnation of a member, if the directory has it.
+    pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        self.record.members.iter().find(|member| member.node == node)?.incarnation
+    }
+
+    /// The key of a member, if the directory has it.
+    pub(crate) fn key_of(&self, node: NodeId) -> Option<Key> {
+        self.record.members.iter().find(|member| member.node == node)?.key
+    }
+
+    /// Adds members from a directory that may be old or wrong. Only a leader's directory removes
+    /// members.
+    pub(crate) fn merge_members(&mut self, from: Peer, named: Vec<Member>, ctx: &mut Context<'_>) {
+        let mut members = self.record.members.clone();
+        member::merge_named_by(from, &mut members, &self.unconfirmed, named);
+        self.unconfirmed.extend(members[self.record.members.len()..].iter().map(|member| member.node));
+        self.set_members(members, ctx);
+    }
+
+    /// Uses the directory of a leader.
+    pub(crate) fn replace_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
+        if !members.is_empty() {
+            // The network may have got another directory since, from an old replica or from a redirect.
+            ctx.out.directory = Some(members.clone());
+            self.unconfirmed.clear();
+            self.set_members(members, ctx);
+        }
+    }
+
+    fn set_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
+        if members != self.record.members {
+            self.record.members = members;
+            self.write_record(ctx);
+            ctx.out.directory = Some(self.record.members.clone());
+        }
+    }
+}

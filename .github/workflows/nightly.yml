@@ -116,9 +116,15 @@ jobs:
   real-clusters:
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    container: rust:1.95-trixie
+    # Network namespaces and a small disk need root.
+    container:
+      image: rust:1.95-trixie
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install -y --no-install-recommends iproute2
+      - name: Injected bugs are found in the records of real clusters
+        run: git config --global --add safe.directory "$PWD" && cargo xtask bugs --records
       - name: The predictions of what-if come true in 20 clusters
         run: cargo test --locked --workspace --test real_processes measurements::what_if -- --ignored --nocapture
 

@@ -50,6 +50,10 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    pub(super) fn has(&self, client: ClientId) -> bool {
+        self.used.contains_key(&client)
+    }
+
     /// Checks the sessions after a new write. All earlier writes must have been seen.
     pub(super) fn check(&mut self, state: &State, client: ClientId) -> Result<(), String> {
         self.used.insert(client, state.revision);

@@ -34,6 +34,8 @@ pub(crate) struct Up {
     pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
     /// The VMs that are paused in its hypervisor.
     pub(crate) halted: BTreeSet<VmId>,
+    /// The runs that have arrived from other hosts, and have never executed here.
+    pub(crate) arrived: BTreeSet<Run>,
 }
 
 /// A healed cluster with a leader.
@@ -158,7 +160,10 @@ impl Healed<'_> {
             return missing(format!("is still being deleted: {}", phase(vm)), *purges, "remove the data of");
         };
         let (id, is_current) = (node.0, vm.observed_generation == vm.generation);
-        let is_alive = self.runs.runs(node, Run { vm: vm.id, epoch });
+        let run = Run { vm: vm.id, epoch };
+        let is_paused_since_arrival =
+            vm.paused && self.up.get(&node).is_some_and(|up| up.arrived.contains(&run));
+        let is_alive = self.runs.runs(node, run) || is_paused_since_arrival;
         let stop = if is_alive { "stop" } else { "report the stop of" };
         match vm.phase {
             _ if vm.deleting => {
@@ -205,7 +210,7 @@ impl Healed<'_> {
         let is_checked = vm.spec.health.is_some() || vm.spec.scheduling.labels.contains_key("group");
         if !up.guests.get(&vm.id).is_some_and(is_current) {
             Some(("has an old spec or address", "update"))
-        } else if up.halted.contains(&vm.id) != vm.paused {
+        } else if (up.halted.contains(&vm.id) || up.arrived.iter().any(|run| run.vm == vm.id)) != vm.paused {
             Some(if vm.paused { ("executes", "pause") } else { ("is halted", "resume") })
         } else {
             let is_due = is_checked && !vm.paused && self.state.level >= Level::GUESTS;
@@ -303,8 +308,15 @@ mod tests {
             address: None,
         };
         let (guests, halted) = (vms.map(|vm| (vm.id, guest(vm).into())).collect(), BTreeSet::new());
-        let host =
-            Up { level: Level::NEWEST, offers, assignments: Revision(u64::MAX), knows, guests, halted };
+        let host = Up {
+            level: Level::NEWEST,
+            offers,
+            assignments: Revision(u64::MAX),
+            knows,
+            guests,
+            halted,
+            arrived: BTreeSet::new(),
+        };
         let up = up.iter().map(|node| (*node, host.clone())).collect();
         let first = super::missing(core, &up, runs, &Replay::default()).into_iter().next();
         first.map_or(Ok(()), |missing| Err(missing.problem))

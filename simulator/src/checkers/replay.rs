@@ -393,6 +393,11 @@ impl Replay {
         !self.has_gaps() && !self.began_late && self.is_current()
     }
 
+    /// Whether the cluster must still know a client. That counts only if [`Self::is_complete`].
+    pub(super) fn has_session(&self, client: blixard_node::ids::ClientId) -> bool {
+        self.sessions.has(client)
+    }
+
     /// Whether no node is known to have a newer state.
     pub(super) fn is_current(&self) -> bool {
         self.state.is_some() && self.revision() >= self.opened

@@ -136,7 +136,8 @@ impl Requests {
                 let state = replay.state().filter(|_| replay.is_complete())?;
                 let later = self.answers.range(id..).take_while(|(other, _)| other.client == id.client);
                 let later = later.filter(|(other, _)| other.sequence > id.sequence).count() as u64;
-                let has_expired = id.born < state.sessions.floor() || later >= state.settings.answers_max;
+                let is_forgotten = id.born < state.sessions.floor() && !replay.has_session(id.client);
+                let has_expired = is_forgotten || later >= state.settings.answers_max;
                 return (!has_expired).then_some("its session has not expired");
             }
             Err(RequestError::InvalidSpec { .. }) if !limits::allow(write) => return None,

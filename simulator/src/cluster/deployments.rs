@@ -39,6 +39,11 @@ impl Simulation<'_, Cluster> {
                     let spec = VmSpec { payload: release.into(), ..as_file(&vm, rng) }.into();
                     Write::ApplyVm { name, generation: None, spec }
                 }
+                // An operator who changes their mind in the middle of a roll-out does not undo that at once.
+                (Some(vm), None) if vm.rollout.is_some() && vm.wanted == Wanted::Stopped => continue,
+                (Some(vm), None) if vm.rollout.is_some() && rng.ratio(1, 12) => {
+                    Write::StopVm { name, generation: None }
+                }
                 (Some(vm), None) if vm.wanted == Wanted::Stopped => Write::StartVm { name, generation: None },
                 (Some(vm), None) if rng.ratio(1, 3) => self.change_app(&vm, rng),
                 (Some(vm), None) => {

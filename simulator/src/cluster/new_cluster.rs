@@ -173,7 +173,10 @@ impl Simulation<'_, Cluster> {
 fn continues(old: &State, new: &State) -> bool {
     let is_kept = |vm: &Vm| {
         new.vms.get(&vm.name).is_some_and(|kept| {
-            (kept.id, &kept.spec, kept.wanted, kept.volumes_on) == (vm.id, &vm.spec, vm.wanted, vm.volumes_on)
+            // A VM that was stopping gets the spec that waited for that.
+            let has_spec = kept.spec == vm.spec || kept.assigned.is_none() && kept.spec == *vm.newest_spec();
+            (kept.id, kept.wanted, kept.volumes_on) == (vm.id, vm.wanted, vm.volumes_on)
+                && has_spec
                 && kept.epoch > vm.epoch
         })
     };

@@ -4,6 +4,7 @@ use blixard_node::OpenError;
 use blixard_node::effects::Event as NodeEvent;
 use blixard_node::ids::NodeId;
 use blixard_node::level::Level;
+use blixard_node::rng::Rng;
 use blixard_node::time::{Duration, Time};
 use blixard_runtime::{DiskError, Fatal, Runtime, Turn};
 
@@ -76,7 +77,13 @@ impl Simulation<'_, Cluster> {
             _ if dies_opening => {
                 self.hit(ClusterProbe::DiedOpening);
                 drop(opened);
-                self.end_process(number, End::Killed, Some(Loss::Power));
+                // The next process may also find files that are not durable yet.
+                let has_power = creates && Rng::new(seed, 0).ratio(1, 2);
+                self.end_process(
+                    number,
+                    End::Killed,
+                    Some(if has_power { Loss::Process } else { Loss::Power }),
+                );
                 self.start_after(number, Duration::from_millis(20));
             }
             Ok(process) => {
@@ -257,6 +264,7 @@ impl Simulation<'_, Cluster> {
 
     /// A write is in progress.
     fn after_begin(&mut self, number: usize, inputs: u64) {
+        self.check_early_sends(number);
         let sends = self.flush(number);
         let host = &self.hosts[number];
         let cost = host.own.disk.cost();

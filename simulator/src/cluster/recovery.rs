@@ -370,6 +370,7 @@ impl Simulation<'_, Cluster> {
                     knows,
                     guests,
                     halted,
+                    arrived: host.own.hypervisor.get().arrived().collect(),
                 },
             );
         }

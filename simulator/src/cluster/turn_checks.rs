@@ -30,6 +30,16 @@ impl Simulation<'_, Cluster> {
         }
     }
 
+    /// A write has begun, and the early messages of its turn have not left yet.
+    pub(super) fn check_early_sends(&mut self, number: usize) {
+        let host = &mut self.hosts[number];
+        let Some(process) = &mut host.process else { return };
+        let sent = process.network().take();
+        let result = host.own.persistence.sent_early(host.node, &sent);
+        process.network().give_back(sent);
+        self.fail_at_end(result);
+    }
+
     /// A turn is complete, and its messages have not left yet.
     pub(super) fn check_effects(&mut self, number: usize, events: &[Event], replies: &[(Ticket, Reply)]) {
         let host = &mut self.hosts[number];

@@ -86,6 +86,7 @@ pub(crate) fn run<S: System>(
     system: S,
     sink: Option<&mut dyn Sink>,
 ) -> Report {
+    panics::note_run(&scenario, seed);
     let mut simulation = Simulation::new(scenario, seed, system, sink);
     let (outcome, proof) = match panics::caught(|| simulation.play()) {
         Ok(ending) => ending,

@@ -88,14 +88,15 @@ impl Outages {
     }
 
     /// The faults in the order of time. The records end at `end`, and only `recorded` hosts have one.
-    pub(super) fn finish(mut self, end: Time, recorded: &[NodeId]) -> Vec<Fault> {
+    /// An export ends all records at the same time. Folders were copied one after the other.
+    pub(super) fn finish(mut self, end: Time, is_export: bool, recorded: &[NodeId]) -> Vec<Fault> {
         while let Some((host, other)) = self.unanswered.keys().next().copied() {
             self.arrived(host, other, end);
         }
-        // All records end at about the same time.
+        let slack = if is_export { SILENCE_MIN } else { RETRY_MAX };
         self.of_hosts.retain(|outage| {
             outage.until.is_some()
-                || end.since(outage.from) >= RETRY_MAX
+                || end.since(outage.from) >= slack
                 || outage.kind == FaultKind::GreedyGuests
         });
         let mut links = self.unexplained_links(end);

@@ -412,7 +412,7 @@ impl<'s> Player<'s> {
         report.outcome = if report.violation.is_some() { Outcome::Safety } else { Outcome::Held };
         (report.trace_hash, report.trace_len) = (self.trace.hash(), self.trace.count());
         report.virtual_ms = Duration(self.now.0).as_millis();
-        self.replay.faults = self.outages.finish(self.now, &self.replay.hosts);
+        self.replay.faults = self.outages.finish(self.now, self.end != Time(u64::MAX), &self.replay.hosts);
         (self.replay, self.processes)
     }
 }

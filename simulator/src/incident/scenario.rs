@@ -62,7 +62,7 @@ impl Outline {
 pub struct Reproduction {
     /// With the seed of `report`.
     pub scenario: Scenario,
-    /// The run that violates or shows the same. None if no seed does.
+    /// The run that violates or shows the same, or else the first that violates another property.
     pub report: Option<Report>,
     /// The node ID of each host of the scenario.
     pub hosts: Vec<NodeId>,
@@ -81,10 +81,20 @@ pub fn reproduce(replay: &Replay, system: &dyn SystemUnderTest) -> Reproduction 
     }
     let is_same = |report: &Report| report.violation.as_ref().is_some_and(|found| found.property == property);
     let seeds = if replay.report.violation.is_some() || !replay.symptoms.is_empty() { SEEDS } else { 0 };
-    let report = (0..seeds).map(|seed| system.run(&scenario, seed, None)).find(is_same);
+    let mut report = None;
+    for run in (0..seeds).map(|seed| system.run(&scenario, seed, None)) {
+        if is_same(&run) {
+            report = Some(run);
+            break;
+        }
+        // The simulator checks more than a replay can, so it may see the cause of the incident.
+        report = report.or(run.violation.is_some().then_some(run));
+    }
     scenario.seed = Some(report.as_ref().map_or(0, |report| report.seed));
-    if let Some(report) = &report {
-        (scenario.expect.outcome, scenario.expect.property) = (report.outcome, property.into());
+    if let Some((report, found)) =
+        report.as_ref().and_then(|report| Some((report, report.violation.as_ref()?)))
+    {
+        (scenario.expect.outcome, scenario.expect.property) = (report.outcome, found.property.into());
         scenario.expect.trace = format!("{:016x}", report.trace_hash);
     }
     Reproduction { scenario, report, hosts }

@@ -6,6 +6,9 @@ use blixard_node::time::{Now, Time};
 use blixard_runtime::record::Segment;
 use bytes::Bytes;
 
+/// No host runs for a century. Near the end of time, the timers of a node would never be over.
+const UPTIME_MAX: Time = Time(u64::MAX / 4);
+
 /// Something that a process did at one time.
 #[derive(Debug)]
 pub(super) enum Step {
@@ -38,6 +41,11 @@ pub(super) fn steps(segment: &Segment) -> impl Iterator<Item = (Time, Step)> {
             return None;
         }
         let step = match frames.next() {
+            Some(Ok(Frame::Began { now: Now { boot: at, .. }, .. } | Frame::Written { at }))
+                if at.max(local) > UPTIME_MAX =>
+            {
+                Step::Close { damage: Some("a turn has an impossible time".into()) }
+            }
             Some(Ok(Frame::Began { now, inputs })) => {
                 local = now.boot;
                 let ended = match frames.next_if(|frame| matches!(frame, Ok(Frame::Ended { .. }))) {

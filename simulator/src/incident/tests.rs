@@ -1,7 +1,10 @@
 use std::fs;
 
+use blixard_node::input::Input;
+use blixard_node::notes::Note;
 use blixard_node::record::{Frame, Origin};
 use blixard_node::rng::Rng;
+use blixard_node::time::Now;
 use blixard_runtime::record::{Block, BlockKind, Segment};
 
 use super::protocol::Request;
@@ -59,6 +62,11 @@ fn replay_has_all_effects_and_finds_the_faults() {
             (FaultKind::Pause, Some(2), 45, 5)
         ]
     );
+    let stood_still = replay.notes.iter().filter_map(|noted| match noted.note {
+        Note::StoodStill { lasted } => Some((noted.by.0, seconds(lasted))),
+        _ => None,
+    });
+    assert_eq!(stood_still.collect::<Vec<_>>(), [(2, 5)]);
 }
 
 #[test]
@@ -130,6 +138,35 @@ fn violation_in_the_records_is_found() {
         replay(&recorded(Blixard(Some(FaultyBackend::LyingSync)), text, seed).1, None).report.violation
     });
     assert!(found.any(|violation| violation.property != "panic"));
+}
+
+#[test]
+fn forged_record_ends_its_replay() {
+    let (_, incident) = recorded(Blixard::default(), OUTAGES, 1);
+    let missing_after = |tape: &[u8]| {
+        let mut forged = incident.clone();
+        forged.segments.truncate(1);
+        forged.segments[0].turns = vec![Block::new(BlockKind::Turns, tape)];
+        replay(&forged, None).missing.join("; ")
+    };
+    let mut tape = Vec::new();
+    Frame::write_began(&mut tape, Now { boot: Time(u64::MAX), wall: WallMs(0) }, [].iter());
+    assert!(missing_after(&tape).contains("a turn has an impossible time"));
+    tape.clear();
+    let count = (256 << 20) / size_of::<Input>() + 1;
+    Frame::write_began(&mut tape, Now::default(), std::iter::repeat_n(&Input::Wake, count));
+    assert!(missing_after(&tape).contains("too many small items"));
+}
+
+#[test]
+fn daemon_that_was_killed_just_before_the_export_has_crashed() {
+    let (_, mut incident) = recorded(Blixard::default(), OUTAGES, 1);
+    incident.until = Some(WallMs(incident.since.0 + 13_000));
+    let faults = replay(&incident, None).faults;
+    assert_eq!(
+        faults.iter().map(|fault| (fault.kind, fault.node)).collect::<Vec<_>>(),
+        [(FaultKind::Crash, Some(1))]
+    );
 }
 
 /// Real records begin at any checkpoint, lack their last turns, or are missing.

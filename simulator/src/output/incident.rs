@@ -46,7 +46,7 @@ pub fn incident_summary(replay: &Replay) -> String {
     };
     let mut lines =
         vec![("records", format!("{recorded}, {} from {began} UTC on", seconds(report.virtual_ms)))];
-    lines.extend(replay.missing.iter().map(|sentence| ("missing", sentence.clone())));
+    lines.extend(replay.missing.iter().map(|sentence| ("incomplete", sentence.clone())));
     lines.extend([("replay", compared), ("outcome", report.verdict())]);
     let since = |fault: &&Fault| Time(0) + fault.at.unwrap_or_default() + fault.lasts.max >= replay.since;
     lines.extend(replay.faults.iter().filter(since).map(|fault| ("fault", fault_in_words(replay, fault))));

@@ -96,8 +96,9 @@ impl Scenario {
             return problem("cluster.old_hosts", format!("{old_hosts} is more than there are hosts"));
         }
         let (election, heartbeat) = (cluster.election_ticks, cluster.heartbeat_ticks);
-        if election <= heartbeat || election > 10_000 {
-            let why = format!("{election} must be above heartbeat_ticks ({heartbeat}) and at most 10000");
+        let max = blixard_node::config::RaftConfig::ELECTION_TICKS_MAX;
+        if election <= heartbeat || election > max {
+            let why = format!("{election} must be above heartbeat_ticks ({heartbeat}) and at most {max}");
             return problem("cluster.election_ticks", why);
         }
         let (uncommitted, append) = (cluster.uncommitted_bytes_max, cluster.append_bytes_max);

@@ -38,11 +38,11 @@ fn incident_is_explained_replayed_and_shrunk() {
             0,
             "contains the specs of VMs",
         );
-        let replay = cluster.check_simulator(
-            "replay incident.blx --report incident.html --write-scenario incident.toml",
-            0,
-            "are the recorded ones",
-        );
+        // With an injected bug, this is another version: it does not have the bug.
+        let other = blixard_tests::binary::program("blixard");
+        let files = "--report incident.html --write-scenario incident.toml";
+        let line = format!("replay incident.blx {files} --with {}", other.display());
+        let replay = cluster.check_simulator(&line, 0, "are the recorded ones");
         // `.ci/run` replays it with a release build.
         fs::copy(
             cluster.folder().join("incident.blx"),

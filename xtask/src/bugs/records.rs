@@ -1,4 +1,5 @@
-//! Bugs of the node in the records of real clusters. The replay of an incident must violate a property.
+//! Bugs of the node in the records of real clusters. The replay of an incident must violate a property,
+//! and the version without the bug must decide differently.
 
 use std::path::Path;
 use std::process::Command;
@@ -31,11 +32,14 @@ pub(super) fn search(root: &Path, copy: &Copy, bugs: &[&Bug]) -> Result<bool, St
         let output = String::from_utf8_lossy(&output.stdout);
         let outcome = output.lines().find_map(|line| line.strip_prefix("outcome")).map(str::trim);
         let outcome = outcome.filter(|outcome| bug.breaks.iter().any(|property| outcome.contains(property)));
-        print(&format!("{}: {}\n", bug.name, outcome.unwrap_or("NOT found")));
-        if outcome.is_none() {
+        let fork = output.lines().find(|line| line.contains("the versions part at"));
+        let (name, parts) = (&bug.name, fork.unwrap_or("the version without the bug does NOT differ"));
+        print(&format!("{name}: {}\n  {parts}\n", outcome.unwrap_or("NOT found")));
+        let is_found = outcome.and(fork).is_some();
+        if !is_found {
             tell(&output);
         }
-        Ok(outcome.is_some())
+        Ok(is_found)
     })?;
     Ok(!found.contains(&false))
 }

@@ -226,24 +226,25 @@ fn lines<T: DeserializeOwned>(output: &Output, kind: &str) -> Result<Vec<T>, Str
 /// process.
 fn switch(names: &BTreeSet<&str>) -> String {
     format!(
-        r#"//! Whether an injected bug is on: the one that the environment variable `{VARIABLE}` names.
+        r#"//! Whether an injected bug is on: one of those that the environment variable `{VARIABLE}` names.
 
 use std::sync::LazyLock;
 
 const NAMES: &[&str] = &{names:?};
 
-static ON: LazyLock<Option<String>> = LazyLock::new(|| {{
-    let name = std::env::var("{VARIABLE}").ok()?;
-    if !NAMES.contains(&&*name) {{
+static ON: LazyLock<Vec<String>> = LazyLock::new(|| {{
+    let names = std::env::var("{VARIABLE}").unwrap_or_default();
+    let names: Vec<_> = names.split_terminator(',').map(String::from).collect();
+    if let Some(name) = names.iter().find(|name| !NAMES.contains(&name.as_str())) {{
         eprintln!("{VARIABLE}: this build has no bug {{name:?}}");
         std::process::exit(2);
     }}
-    Some(name)
+    names
 }});
 
 #[inline]
 pub(crate) fn is(name: &str) -> bool {{
-    ON.as_deref() == Some(name)
+    ON.iter().any(|on| on == name)
 }}
 "#,
         names = names.iter().collect::<Vec<_>>(),

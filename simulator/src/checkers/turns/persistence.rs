@@ -7,6 +7,7 @@ use blixard_node::message::Body;
 use blixard_node::stored::{Stored, WriteBatch};
 
 use super::{Finding, Turn};
+use crate::backends::network::Sent;
 use crate::backends::raft_types::VOTE;
 
 /// The content that a disk should have. It outlives the processes.
@@ -53,6 +54,18 @@ impl Persistence {
             .flat_map(|stored| &stored.snapshot)
             .map(|snapshot| snapshot.data.len() as u64)
             .sum()
+    }
+
+    /// These messages leave before the write of their turn is durable. They must not depend on it.
+    pub(crate) fn sent_early(&self, node: NodeId, sent: &[Sent]) -> Result<(), Finding> {
+        let Some((last, _)) = self.stored.as_ref().map(end_of_log) else { return Ok(()) };
+        let commit =
+            |sent: &Sent| if let Body::Raft(raft) = &sent.message.body { Some(raft.commit) } else { None };
+        let Some(commit) = sent.iter().filter_map(commit).find(|commit| *commit > last) else {
+            return Ok(());
+        };
+        let message = format!("host {} called entry {commit} committed before it was on its disk", node.0);
+        Err(Finding::new("persistence", message).nodes([node]))
     }
 
     pub(crate) fn turn(&mut self, turn: &Turn<'_>) -> Result<(), Finding> {
@@ -108,10 +121,15 @@ fn apply(stored: &mut Stored, batch: &WriteBatch) {
     batch.agent.iter().for_each(|agent| stored.agent.clone_from(agent));
 }
 
+/// The index and the term of the last entry.
+fn end_of_log(stored: &Stored) -> (u64, u64) {
+    let snapshot = stored.snapshot.as_ref().map(|snapshot| (snapshot.index, snapshot.term));
+    stored.entries.last().map(|entry| (entry.index, entry.term)).max(snapshot).unwrap_or_default()
+}
+
 fn difference(stored: &Stored, Turn { node, sent, .. }: &Turn<'_>) -> Option<&'static str> {
     let (log, hard_state) = (node.consensus(), stored.hard_state);
-    let snapshot = stored.snapshot.as_ref().map(|snapshot| (snapshot.index, snapshot.term));
-    let last = stored.entries.last().map(|entry| (entry.index, entry.term)).max(snapshot).unwrap_or_default();
+    let last = end_of_log(stored);
     let has_other_vote = sent.iter().any(|sent| {
         matches!(&sent.message.body, Body::Raft(raft) if raft.get_msg_type() as u64 == VOTE
             && !raft.reject && raft.term == hard_state.term && raft.to != hard_state.vote)

@@ -86,6 +86,7 @@ fn snapshot_above_its_limit_is_not_written() {
     let recorder = Recorder::open(folder.path(), LIMITS).unwrap();
     record(&recorder, 3, 2 << 20);
     assert_eq!(recorder.reach().unwrap().bytes, 0);
+    assert!(!recorder.wants_checkpoint(), "the next try must wait");
     assert!(read(exported(&recorder, 7)).missing[1].contains("raise --record-snapshots-limit"));
 }
 

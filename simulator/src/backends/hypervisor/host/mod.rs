@@ -214,6 +214,12 @@ impl SimHypervisor {
         alive.map(move |slot| (slot.run.vm, &slot.name, executes(slot)))
     }
 
+    /// The runs that have arrived from other hosts, and have never executed here.
+    pub fn arrived(&self) -> impl Iterator<Item = Run> {
+        let has_arrived = |slot: &&Slot| !slot.alive && !slot.frozen && slot.state == RunState::Paused;
+        self.runs.values().filter(has_arrived).map(|slot| slot.run)
+    }
+
     /// The time of the next [`Self::advance`].
     #[must_use]
     pub fn next_event_time(&self) -> Option<Time> {

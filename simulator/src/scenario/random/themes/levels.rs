@@ -1,6 +1,7 @@
 //! Themes about clusters with several versions.
 
 use blixard_node::rng::Rng;
+use blixard_node::time::Duration;
 
 use super::repeat;
 use crate::scenario::{Among, FaultKind, Scenario, Spread};
@@ -21,4 +22,9 @@ pub(super) fn upgrades(scenario: &mut Scenario, rng: &mut Rng) {
     repeat(scenario, FaultKind::MemberAdd, Spread::millis(5_000, 20_000), short, Among::Any);
     repeat(scenario, FaultKind::Cordon, Spread::millis(3_000, 10_000), short, Among::Any);
     repeat(scenario, FaultKind::TransferLeader, Spread::millis(2_000, 8_000), short, Among::Any);
+    if rng.ratio(1, 3) {
+        // A tool upgrades all hosts at once, so their announcements wait behind each other in the log.
+        (scenario.run.duration, scenario.disk.latency) = (Duration::from_secs(20), Spread::millis(5, 50));
+        repeat(scenario, FaultKind::Upgrade, Spread::millis(1, 300), Spread::millis(1, 100), Among::Any);
+    }
 }

@@ -199,7 +199,7 @@ impl Show for Exported {
         let (size, nodes) = (memory(self.bytes.div_ceil(1 << 20)), nodes.join(", "));
         let mut text =
             format!("{}: {size}, nodes {nodes}, from {} to {}\n", self.file, self.since, self.until);
-        text.extend(self.missing.iter().map(|sentence| format!("missing: {sentence}\n")));
+        text.extend(self.missing.iter().map(|sentence| format!("incomplete: {sentence}\n")));
         text + &format!("{}\nReplay it with: blixard-sim replay {}\n", self.warning, self.file)
     }
 }

@@ -342,9 +342,8 @@ fn supervisor_needs_little_memory() {
     assert_eq!(host.run("sleep 1000", Duration::from_secs(60)), Ok(Done::Started));
     // The other memory is the program's file, which all processes share.
     let written = memory(host.supervisors()[0], "Private_Dirty:");
-    // The loader relocates 2.6 MiB of tables in a debug build, and a fifth of that in a release build.
-    let limit_mib = if cfg!(debug_assertions) { 4 } else { 3 };
-    assert!(written < limit_mib * 1024, "{written} KiB");
+    // Most of it is tables that the loader relocates: 2.3 MiB in a debug build, a fifth in a release build.
+    assert!(written < 3 * 1024, "{written} KiB");
 }
 
 fn start_and_stop(count: u64) {

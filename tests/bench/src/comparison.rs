@@ -47,6 +47,9 @@ pub(crate) struct Args {
     /// The members that the clients ask
     #[arg(long, default_value = "leader")]
     endpoints: Endpoints,
+    /// The number of new pairs of clusters for the load. Equal clusters differ by several percent
+    #[arg(long, default_value_t = 1, value_parser = 1..=1_000)]
+    pairs: i64,
     /// The number of rounds
     #[arg(long, default_value_t = 5, value_parser = 1..=1_000)]
     rounds: i64,
@@ -65,21 +68,49 @@ enum Part {
     Memory,
 }
 
+/// The mean logarithms of the ratios of a load: speed, p99 and CPU time.
+type Ratios = [f64; 3];
+
 pub(crate) async fn run(args: &Args) -> Result<()> {
     for part in &args.parts {
-        let own = Blixard::start(&args.blixard, &args.folder, &[]).await?;
-        match &args.against {
-            Some(other) => {
-                let other = Blixard::start(other, &args.folder, &args.against_option).await?;
-                compare(args, *part, own, other).await?;
-            }
-            None => compare(args, *part, own, Etcd::start(&args.etcd, &args.folder).await?).await?,
+        let mut pairs = Vec::new();
+        for _ in 0..if matches!(part, Part::Load) { args.pairs } else { 1 } {
+            let own = Blixard::start(&args.blixard, &args.folder, &[]).await?;
+            pairs.push(match &args.against {
+                Some(other) => {
+                    let other = Blixard::start(other, &args.folder, &args.against_option).await?;
+                    compare(args, *part, own, other).await?
+                }
+                None => compare(args, *part, own, Etcd::start(&args.etcd, &args.folder).await?).await?,
+            });
+        }
+        for (number, (operation, clients)) in loads(args).enumerate().filter(|_| pairs.len() > 1) {
+            let [speed, p99, cpu] =
+                std::array::from_fn(|figure| mean(pairs.iter().map(|pair| pair[number][figure]).collect()));
+            println!("{operation:?}, {clients} clients, all pairs: speed {speed}, p99 {p99}, CPU {cpu}");
         }
     }
     Ok(())
 }
 
-async fn compare<S: System>(args: &Args, part: Part, mut own: Blixard, mut other: S) -> Result<()> {
+fn loads(args: &Args) -> impl Iterator<Item = (Operation, usize)> {
+    let with = |operation: &Operation| {
+        let operation = *operation;
+        args.clients.iter().map(move |clients| (operation, *clients as usize))
+    };
+    args.operations.iter().flat_map(with)
+}
+
+/// The geometric mean of ratios, and twice its standard error.
+fn mean(logarithms: Vec<f64>) -> String {
+    let count = logarithms.len() as f64;
+    let mean = logarithms.iter().sum::<f64>() / count;
+    let variance = logarithms.into_iter().map(|one| (one - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    format!("{:.3} ± {:.3}", mean.exp(), 2.0 * (variance / count).sqrt())
+}
+
+async fn compare<S: System>(args: &Args, part: Part, mut own: Blixard, mut other: S) -> Result<Vec<Ratios>> {
+    let mut ratios = Vec::new();
     let keys = if matches!(part, Part::Memory) { KEYS_FOR_MEMORY } else { KEYS };
     create(&mut own, keys).await?;
     create(&mut other, keys).await?;
@@ -94,10 +125,8 @@ async fn compare<S: System>(args: &Args, part: Part, mut own: Blixard, mut other
                 len(Blixard::request),
                 len(S::request)
             );
-            for operation in &args.operations {
-                for clients in &args.clients {
-                    compare_load(args, (*operation, *clients as usize), &mut own, &mut other).await?;
-                }
+            for load in loads(args) {
+                ratios.push(compare_load(args, load, &mut own, &mut other).await?);
             }
         }
         Part::Restart => {
@@ -116,7 +145,7 @@ async fn compare<S: System>(args: &Args, part: Part, mut own: Blixard, mut other
             );
         }
     }
-    Ok(())
+    Ok(ratios)
 }
 
 pub(crate) async fn create<S: System>(system: &mut S, keys: usize) -> Result<Figures> {
@@ -128,7 +157,7 @@ async fn compare_load(
     cell: (Operation, usize),
     own: &mut Blixard,
     other: &mut impl System,
-) -> Result<()> {
+) -> Result<Ratios> {
     let mut ratios = Vec::new();
     for round in 1..=args.rounds {
         // The second system may suffer from the work that the first one has left.
@@ -152,10 +181,12 @@ async fn compare_load(
     }
     let [speed, p99, cpu] = std::array::from_fn(|figure| {
         ratios.sort_by(|a, b| a[figure].total_cmp(&b[figure]));
-        ratios[ratios.len() / 2][figure]
+        ratios[(ratios.len() - 1) / 2][figure].midpoint(ratios[ratios.len() / 2][figure])
     });
     println!("{:?}, {} clients, median ratios: speed {speed:.3}, p99 {p99:.2}, CPU {cpu:.3}", cell.0, cell.1);
-    Ok(())
+    Ok(std::array::from_fn(|figure| {
+        ratios.iter().map(|round| round[figure].ln()).sum::<f64>() / ratios.len() as f64
+    }))
 }
 
 async fn measure<S: System>(

@@ -17,7 +17,11 @@ use blixard_node::time::{Duration, Time};
 use super::{Finding, Rule, Turn};
 
 #[derive(Debug, Default)]
-pub(super) struct Health(BTreeMap<Run, Followed>);
+pub(super) struct Health {
+    runs: BTreeMap<Run, Followed>,
+    /// The end of the lease after the last turn.
+    lease_end: Option<Time>,
+}
 
 #[derive(Debug, Default)]
 struct Followed {
@@ -31,34 +35,37 @@ struct Followed {
 impl Rule for Health {
     fn input(&mut self, now: Time, input: &Input) {
         match input {
+            // The lease has ended, even if a later input of this turn renews it.
+            Input::HealthChecked { .. } if self.lease_end.is_some_and(|end| end <= now) => self.runs.clear(),
             Input::HealthChecked { run, result } => {
-                if let Some(followed) = self.0.get_mut(run).filter(|followed| followed.start.is_none()) {
+                if let Some(followed) = self.runs.get_mut(run).filter(|followed| followed.start.is_none()) {
                     followed.has_passed |= result.is_ok();
                     followed.failing_since = followed.failing_since.or(Some(now)).filter(|_| result.is_err());
                     followed.failing_for = now.since(followed.failing_since.unwrap_or(now));
                 }
             }
             Input::HypervisorDone { result: Ok(Done::Listed(views)), .. } => {
-                self.0.retain(|run, followed| {
+                self.runs.retain(|run, followed| {
                     followed.start.is_none()
                         && views.contains(&RunView { run: *run, state: RunState::Running })
                 });
             }
             Input::HypervisorDone { op, result } => {
-                self.0.retain(|_, followed| {
+                self.runs.retain(|_, followed| {
                     followed.start.take_if(|start| start == op).is_none() || result.is_ok()
                 });
             }
-            Input::HypervisorEvent { run, .. } => drop(self.0.remove(run)),
+            Input::HypervisorEvent { run, .. } => drop(self.runs.remove(run)),
             _ => {}
         }
     }
 
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
-        if turn.events.contains(&Event::LeaseExpired) || turn.node.lease_end().is_none() {
-            self.0.clear();
+        self.lease_end = turn.node.lease_end();
+        if turn.events.contains(&Event::LeaseExpired) || self.lease_end.is_none() {
+            self.runs.clear();
         }
-        for (run, followed) in self.0.iter().filter(|(_, followed)| followed.start.is_none()) {
+        for (run, followed) in self.runs.iter().filter(|(_, followed)| followed.start.is_none()) {
             followed
                 .problem(turn, *run)
                 .map_or(Ok(()), |problem| turn.wrong_vm("health", run.vm, problem))?;
@@ -66,10 +73,10 @@ impl Rule for Health {
         for (op, order) in turn.orders {
             match order {
                 Order::Start { run, spec, .. } if spec.health.is_some() => {
-                    self.0.insert(*run, Followed { start: Some(*op), ..Followed::default() });
+                    self.runs.insert(*run, Followed { start: Some(*op), ..Followed::default() });
                 }
                 Order::Stop { run, .. } | Order::Kill { run } | Order::Pause { run } => {
-                    self.0.remove(run);
+                    self.runs.remove(run);
                 }
                 _ => {}
             }

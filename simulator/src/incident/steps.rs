@@ -6,7 +6,7 @@ use blixard_node::time::{Now, Time};
 use blixard_runtime::record::Segment;
 use bytes::Bytes;
 
-/// No host runs for a century. Near the end of time, the timers of a node would never be over.
+/// No host runs for a century. With a time near `u64::MAX`, the node's loop over ticks would never end.
 const UPTIME_MAX: Time = Time(u64::MAX / 4);
 
 /// Something that a process did at one time.

@@ -47,7 +47,8 @@ impl Leader<'_> {
     }
 
     /// Refuses a request that the caller's role does not permit. A new leader does not know yet whether an
-    /// earlier one has given the caller a higher role. A later one may have, so a quorum must confirm this one.
+    /// earlier one has given the caller a higher role. A leader that is cut off does not know what its
+    /// successor has done. So a refusal waits until a quorum has confirmed the leader.
     fn forbid(&mut self, requester: Requester, error: RequestError, ctx: &mut Context<'_>) {
         ctx.hit(Probe::RequestForbidden);
         if self.is_up_to_date() {

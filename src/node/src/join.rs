@@ -124,6 +124,10 @@ impl Join {
         if !self.is_asking() {
             return self.repeat(ctx, leader);
         }
+        // The node may have learned of other members since it asked.
+        let hosts = replica.iter().flat_map(|state| state.hosts.keys().copied());
+        let mut members = known.iter().map(|member| member.node).chain(hosts);
+        self.knows_one &= members.all(|node| node == ctx.id() || Some(node) == self.asked);
         if ctx.now.boot < self.retry_at {
             return;
         }

@@ -275,7 +275,9 @@ impl Agent {
             if local.frozen_since.is_some() {
                 local.tell(VmNews::Frozen, ctx);
             }
+            let runs_on = pinned(local);
             local.unassign();
+            local.runs_on = runs_on;
         }
         // The VMs were frozen in time, even if the daemon stood still.
         let late = ctx.now.boot.since(ended).as_millis();
@@ -289,7 +291,7 @@ impl Agent {
 
     /// Such a VM must not be resumed: its supervisor may not have frozen it yet.
     fn is_past_deadline(&self, local: &LocalVm, now: Time) -> bool {
-        local.deadline(self.lease_end.unwrap_or(now)) <= now
+        !local.runs_on && local.deadline(self.lease_end.unwrap_or(now)) <= now
     }
 
     fn list(&mut self, ctx: &mut Context<'_>) {
@@ -375,6 +377,7 @@ impl Agent {
     /// answer may bring a directory in another order.
     fn try_next_member(&mut self, me: NodeId, now: Time) {
         self.last_contact = now;
+        self.tried.extend(self.leader);
         let others = || self.record.members.iter().map(|member| member.node).filter(|node| *node != me);
         let next = others().find(|node| !self.tried.contains(node)).or_else(|| {
             self.tried.clear();
@@ -445,6 +448,10 @@ impl Agent {
         let is_below_level = is_answer && ack.level.is_some_and(|level| ctx.stop_if_below(level));
         if is_below_level || self.record.must_end_runs || !self.is_current(&ack, ctx) {
             return;
+        }
+        if self.lease_end.is_some_and(|old| old <= now) {
+            // The daemon has stood still. The VMs were frozen meanwhile, and their policies apply.
+            self.expire(ctx);
         }
         self.acknowledged = self.acknowledged.max(ack.nonce.sequence);
         self.redirects = 0;

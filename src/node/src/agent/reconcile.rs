@@ -343,6 +343,7 @@ impl Agent {
         match result {
             Ok(Done::Received) => {
                 ctx.hit(Probe::VmReceived);
+                local.was_started |= local.counted == Some(run);
                 local.set_state(VmState::Running(run), now);
                 local.live_move = Some(LiveMove::arrived(run, now));
             }
@@ -541,7 +542,7 @@ impl Agent {
         self.cancel_op(vm);
         if let Some(local) = self.vms.get_mut(&vm) {
             local.unconfirmed = Some(view.run);
-            local.was_started = true;
+            local.was_started |= local.counted == Some(view.run);
             local.set_state(VmState::Running(view.run), now);
         }
         self.urgent = true;

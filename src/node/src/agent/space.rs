@@ -112,7 +112,7 @@ impl Agent {
         let growth = |(vm, local): (&VmId, &super::LocalVm)| {
             let is_running =
                 matches!(local.state, VmState::Running(_)) && local.paused.is_none() && local.is_only_here;
-            let name = &local.assignment().filter(|_| is_running)?.name;
+            let name = &local.guest.as_ref().filter(|_| is_running && local.may_execute())?.name;
             Some((self.space.growth(name), *vm))
         };
         let Some((growth, vm)) = self.vms.iter().filter_map(growth).max() else { return };
@@ -138,6 +138,10 @@ impl Agent {
             self.vms.iter().filter(|(_, local)| is_paused(local)).map(|(vm, _)| *vm).collect();
         for vm in paused {
             if self.vms[&vm].stays_paused {
+                continue;
+            }
+            // An old copy of a VM that has moved is about to be killed.
+            if !self.vms[&vm].may_execute() {
                 continue;
             }
             if self.is_past_deadline(&self.vms[&vm], ctx.now.boot) {

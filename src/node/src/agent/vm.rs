@@ -87,6 +87,8 @@ pub(super) struct LocalVm {
     /// The newest assignment has the VM on this host only. Without that, a paused VM must not continue:
     /// another host may have its memory.
     pub(super) is_only_here: bool,
+    /// The lease has ended, and the run is pinned.
+    pub(super) runs_on: bool,
     /// The run was frozen, or is about to be.
     pub(super) was_frozen: bool,
     /// The end of the lease, if the run is frozen since then.
@@ -112,7 +114,7 @@ pub(super) struct LocalVm {
     /// The number of starts after the first one.
     restarts: u32,
     /// The run whose starts are counted. It outlasts the lease.
-    counted: Option<Run>,
+    pub(super) counted: Option<Run>,
     pub(super) was_started: bool,
     /// An exit that was reported while the agent had no assignments.
     pub(super) early_exit: Option<(Run, Exit, String)>,
@@ -131,7 +133,7 @@ checkpointed! {
         9 newest_op, 10 unconfirmed, 11 is_prepared, 12 keeps_volumes, 13 is_purged, 14 artifact,
         15 no_graceful_stop, 16 paused, 17 live_move, 18 is_only_here, 19 was_frozen, 20 frozen_since,
         21 note, 22 start_timed_out, 23 first_stop, 24 failures, 25 retry_at, 26 ended_under, 27 reason,
-        28 restarts, 29 counted, 30 was_started, 31 early_exit
+        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on
     });
 }
 
@@ -162,6 +164,7 @@ impl LocalVm {
             paused: None,
             live_move: None,
             is_only_here: false,
+            runs_on: false,
             was_frozen: false,
             frozen_since: None,
             note: String::new(),
@@ -261,6 +264,7 @@ impl LocalVm {
             self.guest = guest.map(Arc::new);
         }
         self.assignment = Some(assignment);
+        self.runs_on = false;
         if let Some((run, exit, reason)) = self.early_exit.take()
             && run == under.0
             && self.state == VmState::Idle
@@ -272,6 +276,7 @@ impl LocalVm {
     pub(super) fn unassign(&mut self) {
         self.checks.failing_since = None;
         self.assignment = None;
+        self.runs_on = false;
         self.retry_at = None;
     }
 
@@ -298,7 +303,8 @@ impl LocalVm {
     }
 
     pub(super) fn start_completed(&mut self, run: Run, now: Time) {
-        if std::mem::replace(&mut self.was_started, true) {
+        // The run may belong to an earlier epoch, which the agent kills next.
+        if self.counted == Some(run) && std::mem::replace(&mut self.was_started, true) {
             self.restarts += 1;
         }
         self.set_state(VmState::Running(run), now);
@@ -385,6 +391,11 @@ impl LocalVm {
     /// Whether a run has its place on this host.
     pub(super) fn is_assigned(&self, run: Run) -> bool {
         self.assignment.as_ref().is_some_and(|assigned| assigned.run == run && !assigned.has_left)
+    }
+
+    /// Whether the current run has its place on this host, or had it as a pinned one when the lease ended.
+    pub(super) fn may_execute(&self) -> bool {
+        self.runs_on || self.run().is_some_and(|run| self.is_assigned(run))
     }
 
     pub(super) fn retry_at(&self) -> Option<Time> {

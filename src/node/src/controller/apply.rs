@@ -45,6 +45,7 @@ impl Controller {
             if let Some(state) = &mut self.state {
                 state.revision = revision;
             }
+            self.leader_state.iter_mut().for_each(|leader| leader.maintenance_due = true);
         } else {
             // A leader has encoded it, and checksums have protected it since.
             let command = match codec::decode_command(&entry.data) {
@@ -88,6 +89,9 @@ impl Controller {
         if state.level != level {
             ctx.hit(Probe::LevelRaised);
             ctx.event(Event::LevelRaised { level: state.level });
+            // At a higher level, the directory has more fields.
+            self.directory_changed = true;
+            self.leader_state.iter_mut().for_each(|leader| leader.leases.members_changed());
         }
         let has_effect = state.hash() != hash;
         if has_effect {

@@ -47,7 +47,7 @@ use crate::context::Context;
 use crate::effects::Event;
 use crate::ids::NodeId;
 use crate::level::Level;
-use crate::message::SnapshotChunk;
+use crate::message::{Body, SnapshotChunk};
 use crate::notes::Note;
 use crate::probes::Probe;
 use crate::rng::Rng;
@@ -252,10 +252,14 @@ impl Controller {
             // raft-rs answers with the newer term, and the sender steps down.
             return self.step(from, heartbeat_of(&chunk.message), ctx);
         }
+        let (index, term) = (chunk.message.get_snapshot().get_metadata().index, chunk.message.term);
+        if chunk.offset > 0 && index <= self.applied {
+            // The acknowledgement of the last chunk was lost.
+            return ctx.send(from, Body::SnapshotAck { index, term, offset: chunk.len });
+        }
         let Some(Received { message, state, written }) = self.transfers.receive(from, chunk, ctx) else {
             return;
         };
-        let index = message.get_snapshot().get_metadata().index;
         match state {
             Ok(state) if ctx.stop_if_below(state.level) => {}
             Ok(state) if (state.cluster, state.revision.0) == (ctx.me.identity.cluster, index) => {

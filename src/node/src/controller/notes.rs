@@ -77,7 +77,9 @@ pub(super) fn applied(state: &State, command: &Command, origins: &[Option<NodeId
             note(Note::Assigned { vm: name.clone(), from: None, to: *to });
         }
         Action::MakeRoom { name, vms } => {
-            vms.iter().for_each(|vm| note(Note::MadeRoom { vm: vm.name.clone(), other: name.clone() }));
+            let stopped =
+                vms.iter().filter(|vm| state.vm(&vm.name).is_some_and(|found| found.moves_to == Some(vm.to)));
+            stopped.for_each(|vm| note(Note::MadeRoom { vm: vm.name.clone(), other: name.clone() }));
         }
         _ => {}
     }

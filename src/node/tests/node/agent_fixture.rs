@@ -429,7 +429,7 @@ pub(crate) fn exited(run: Run, exit: Exit, reason: &str) -> Input {
     Input::HypervisorEvent { run, event: VmEvent::Exited { exit, reason: reason.into() } }
 }
 
-fn message_from(cluster: ClusterId, from: u64, body: Body) -> Input {
+pub(crate) fn message_from(cluster: ClusterId, from: u64, body: Body) -> Input {
     let message = Message { cluster, from: NodeId(from), incarnation: Incarnation(from), body };
     proved(message)
 }

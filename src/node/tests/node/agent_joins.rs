@@ -281,3 +281,14 @@ fn new_node_joins_only_the_configured_cluster() {
         assert_eq!(cluster.node(2).identity().cluster, joined);
     }
 }
+
+#[test]
+fn single_refusal_does_not_count_after_the_member_has_learned_of_others() {
+    let before = TestAgent::with_members(&[1, HOST.0]);
+    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
+    agent.run(INSTANT);
+    let ack = agent.ack(&agent.last_heartbeat());
+    agent.acknowledge(1, HeartbeatAck { members: crate::cluster::members(&[1, 2, HOST.0]), ..ack });
+    agent.deliver(1, refused(Some(Level(9))));
+    assert!(!agent.events.contains(&below_level()), "{:?}", agent.events);
+}

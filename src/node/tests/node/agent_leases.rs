@@ -398,3 +398,10 @@ fn answer_that_takes_longer_than_the_list_interval_counts() {
     assert!(agent.last_heartbeat().reports.is_empty());
     agent.run(AT_ONCE).expect_phase(Phase::Stopped);
 }
+
+#[test]
+fn agent_tries_another_member_first_when_its_leader_is_silent() {
+    let mut agent = TestAgent::with_lease();
+    agent.leader = None;
+    agent.run(secs(4)).expect_heartbeat_to(2);
+}

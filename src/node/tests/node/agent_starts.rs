@@ -392,3 +392,24 @@ fn starts_wait_for_a_run_whose_kill_has_failed() {
     agent.complete(uncertain()).run(secs(9)).expect_requests(["kill 1/1"]);
     agent.run(secs(2)).expect_requests(["start 2/1"]);
 }
+
+#[test]
+fn first_restart_after_a_live_move_is_counted() {
+    let mut agent = TestAgent::with_lease();
+    agent
+        .assign(vec![Assignment { receives: true, ..to_run(1, 1) }])
+        .complete(prepared())
+        .complete(Ok(Done::Received));
+    agent.assign(vec![to_run(1, 1)]).vm_exits(run(1, 1), Exit::Crashed, "it crashed");
+    agent.run(SECOND).complete(Ok(Done::Started));
+    assert_eq!(agent.report_of(1).restarts, 1);
+}
+
+#[test]
+fn start_of_an_earlier_epoch_is_not_counted() {
+    let mut agent = TestAgent::with_lease();
+    agent.assign(vec![to_run(1, 2)]).set_running([running(1, 1)]).run(secs(10));
+    assert_eq!(agent.new_requests().last().map(String::as_str), Some("kill 1/1"));
+    agent.set_running([]).complete(Ok(Done::Stopped)).complete(prepared()).complete(Ok(Done::Started));
+    assert_eq!((agent.phase(), agent.report_of(1).restarts), (Phase::Running, 0));
+}

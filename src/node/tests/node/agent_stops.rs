@@ -203,7 +203,7 @@ fn host_without_a_lease_leaves_vms_that_a_list_shows_to_their_deadlines() {
     assert_eq!(agent.lease_end(), None);
     agent.set_running([running(1, 1)]).run(secs(10)).expect_requests([]);
     agent.leader = Some(NodeId(1));
-    agent.assign(vec![]).run(SECOND).expect_requests(["kill 1/1"]);
+    agent.redirect(1, Some(1)).assign(vec![]).run(SECOND).expect_requests(["kill 1/1"]);
 }
 
 #[test]

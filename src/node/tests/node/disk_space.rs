@@ -2,7 +2,7 @@
 
 use blixard_node::space::{Disks, Space};
 
-use crate::agent_fixture::{TestAgent, run, running, to_run};
+use crate::agent_fixture::{CLUSTER, TTL, TestAgent, message_from, run, running, to_run};
 use crate::leader_fixture::Setup;
 use crate::prelude::*;
 use crate::state_fixture::{TestState, host};
@@ -172,4 +172,34 @@ fn vm_that_filled_the_disk_of_a_lost_host_does_not_move() {
     state.stop("a");
     state.start("a", 2);
     assert_eq!(state.vm("a").assigned, Some((NodeId(2), Epoch(2))));
+}
+
+#[test]
+fn pinned_vm_is_paused_and_continues_without_a_lease() {
+    for (pinned, requests) in [(true, vec!["pause 1/1", "resume 1/1"]), (false, vec![])] {
+        let mut agent = TestAgent::running(Assignment { pinned, ..to_run(1, 1) });
+        measure(&mut agent, ENOUGH, [0, 0, 0]).leader = None;
+        assert_eq!(agent.run(TTL * 2).lease_end(), None);
+        measure(&mut agent, 10, [190, 0, 0]);
+        assert_eq!(measure(&mut agent, ENOUGH, [0, 0, 0]).new_requests(), requests);
+    }
+}
+
+/// It may be the halted copy of a VM that runs on another host by now.
+#[test]
+fn paused_run_that_is_no_longer_assigned_does_not_continue_before_its_kill() {
+    let mut agent = TestAgent::running(to_run(1, 1));
+    measure(&mut agent, ENOUGH, [0, 0, 0]);
+    measure(&mut agent, 10, [190, 0, 0]).expect_requests(["pause 1/1"]).leader = None;
+    agent.run(SECOND);
+    let ack = HeartbeatAck {
+        revision: Revision(99),
+        assignments: Some(vec![to_run(1, 3)]),
+        ..agent.ack(&agent.last_heartbeat())
+    };
+    let space = Space { free: TOTAL, total: TOTAL };
+    let disks = Disks { store: space, volumes: space, used: Vec::new(), kept: Vec::new() };
+    let inputs =
+        vec![message_from(CLUSTER, 1, Body::HeartbeatAck(Box::new(ack))), Input::DisksMeasured(disks)];
+    agent.turn_of(inputs).expect_requests(["kill 1/1"]);
 }

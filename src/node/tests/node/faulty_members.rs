@@ -392,3 +392,24 @@ fn disk_with_impossible_numbers_is_refused() {
         assert!(matches!(opened, Err(OpenError::Corrupt { .. })));
     }
 }
+
+#[test]
+fn last_chunk_is_acknowledged_again_after_its_snapshot_was_restored() {
+    let (mut cluster, leader, [follower, _]) = Cluster::three();
+    let term = cluster.node(follower).consensus().term;
+    let Input::Deliver(mut message, credentials) = snapshot_chunk(&cluster, leader, follower, term) else {
+        panic!()
+    };
+    let Body::SnapshotChunk(chunk) = &mut message.body else { panic!() };
+    (chunk.offset, chunk.data) = (1, chunk.data.slice(1..));
+    let ack = Body::SnapshotAck {
+        index: chunk.message.get_snapshot().get_metadata().index,
+        term,
+        offset: chunk.len,
+    };
+    cluster.sent = Some(Vec::new());
+    cluster.turn(follower, Input::Deliver(message, credentials));
+    assert!(
+        cluster.sent.take().unwrap().iter().any(|(_, to, message)| (*to, &message.body) == (leader, &ack))
+    );
+}

@@ -111,3 +111,15 @@ fn frozen_vm_with_the_policy_stop_starts_again() {
     assert_eq!(agent.extensions, []);
     agent.set_running([]).complete(Ok(Done::Stopped)).run(secs(1)).expect_requests(["start 1/1"]);
 }
+
+#[test]
+fn vm_with_the_policy_stop_starts_again_if_its_daemon_stood_still_with_an_answer_waiting() {
+    let restarts = Arc::new(VmSpec { on_isolation: Some(Isolation::Stop), ..spec() });
+    let assignment = Assignment { spec: Some(restarts), ..to_run(1, 1) };
+    let mut agent = TestAgent::running(assignment.clone());
+    agent.leader = None;
+    let ack = agent.run(secs(2)).last_heartbeat();
+    let ack = HeartbeatAck { assignments: Some(vec![assignment]), ..agent.ack(&ack) };
+    agent.now = agent.lease_end().unwrap();
+    agent.acknowledge(1, ack).expect_requests(["kill 1/1"]);
+}

@@ -57,8 +57,9 @@ fn leaving_host_is_removed_after_it_has_left_the_raft_membership() {
 fn removal_of_a_leaving_host_is_proposed_once() {
     let mut setup = Setup::new(&[1, 2, 3], 4);
     setup.host(4).leaving = true;
+    setup.ack_max = SNAPSHOT + 1;
     let mut leader = setup.elect();
-    leader.ack_max = SNAPSHOT + 1;
+    assert_eq!(leader.proposals(), ["remove n4"], "as soon as its first entry is applied");
     leader.run(SECOND * 2);
     assert_eq!(leader.proposals(), ["remove n4"]);
     assert!(leader.state().hosts.contains_key(&NodeId(4)));
@@ -130,4 +131,36 @@ fn leader_without_a_recorded_key_creates_no_keyring() {
     assert_eq!(leader.proposed("share key 1"), 1, "its key is recorded now");
     let reply = leader.write(write);
     assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
+}
+
+#[test]
+fn no_vm_makes_room_on_a_host_that_is_about_to_be_marked_lost() {
+    for (silence, makes_room) in [(Duration::ZERO, true), (SECOND * 20, false)] {
+        let mut setup = Setup::new(&[1, 2, 3], 4);
+        (1..=3).for_each(|id| setup.host(id).cordoned = true);
+        let mut whole = VmSpec { resources: setup.host(4).spec.capacity, ..spec() };
+        setup.vm("batch", whole.clone(), Some(4));
+        whole.scheduling.priority = 9;
+        setup.vm("web", whole, None).wanted = Wanted::Running;
+        setup.ack_max = SNAPSHOT;
+        let mut leader = setup.elect();
+        leader.run(silence);
+        leader.ack_up_to(SNAPSHOT + 1);
+        leader.run(SECOND);
+        assert_eq!(leader.proposed("room for web: stop 1") == 1, makes_room, "{:?}", leader.proposals());
+    }
+}
+
+#[test]
+fn hosts_get_the_directory_with_their_next_lease_after_the_level_has_risen() {
+    let mut setup = Setup::new(&[1, 2, 3], 4);
+    (setup.level, setup.ack_max) = (Level(2), SNAPSHOT + 1);
+    let mut leader = setup.elect();
+    let gets_directory = |leader: &mut TestLeader| {
+        leader.receive_heartbeat(4);
+        !leader.acks(4).last().unwrap().1.members.is_empty()
+    };
+    assert!(gets_directory(&mut leader) && !gets_directory(&mut leader));
+    leader.resume_commits();
+    assert!(gets_directory(&mut leader));
 }

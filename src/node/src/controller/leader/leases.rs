@@ -273,6 +273,10 @@ impl Leases {
     ) {
         let versions = (self.members_version, self.urgent_version);
         let Some(lease) = self.hosts.get_mut(&node) else { return };
+        if heartbeat.nonce.process != lease.newest.process {
+            // The daemon has restarted. It counts its heartbeats anew, and could not confirm this answer.
+            return;
+        }
         let Some(host) = state.hosts.get(&node).filter(|host| !host.lost) else {
             return ctx.hit(Probe::LostBeforeGrant);
         };

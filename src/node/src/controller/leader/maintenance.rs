@@ -91,7 +91,9 @@ impl Leader<'_> {
     /// leader does it for one waiting VM at a time, in turn.
     fn make_room(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
-        if now < self.leader_state.make_room_at {
+        // VMs must not stop on a host that is about to be marked lost.
+        let has_loss = self.leader_state.pending_tasks.iter().any(|task| matches!(task, Task::MarkLost(_)));
+        if now < self.leader_state.make_room_at || has_loss {
             return;
         }
         self.leader_state.make_room_at = now + MAKE_ROOM_EVERY;

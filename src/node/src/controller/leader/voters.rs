@@ -31,7 +31,7 @@ pub(crate) enum Step {
 /// The next step towards the target voters, if one is needed and possible.
 ///
 /// 1. Members that should vote are added as learners, one by one.
-/// 2. When all of them have caught up, one joint change makes them voters and removes the others.
+/// 2. When all of them have caught up and answer, one joint change makes them voters and removes the others.
 /// 3. The joint change is left.
 ///
 /// A joint change that no majority of the new voters can commit would never end. Therefore it
@@ -58,6 +58,10 @@ pub(crate) fn next_step(
         return Some(Step::Change(ConfChangeV2 { changes, ..Default::default() }));
     }
     let member = |node: &NodeId| members.iter().find(|member| member.node == *node);
+    // In a quiet cluster, a learner that is cut off does not fall behind.
+    if added.iter().any(|node| member(node).is_some_and(|member| !member.reachable)) {
+        return None;
+    }
     if !added.iter().all(|node| member(node).is_some_and(|member| member.caught_up)) {
         return None;
     }
@@ -184,6 +188,12 @@ mod tests {
     }
 
     #[test]
+    fn learner_that_does_not_answer_is_not_promoted() {
+        let members = [member(1, true), member(2, true), Candidate { reachable: false, ..member(3, true) }];
+        assert_eq!(step(1, &membership(&[1], &[2, 3]), &members, 5), "nothing");
+    }
+
+    #[test]
     fn lost_voter_is_replaced_by_an_available_member() {
         let members = [member(1, true), member(2, true), member(3, false), member(4, true)];
         assert_eq!(step(1, &membership(&[1, 2, 3], &[]), &members[..3], 5), "nothing");
@@ -220,12 +230,12 @@ mod tests {
         (members[1].caught_up, members[1].reachable) = (true, true);
         assert_eq!(step(1, &membership(&[1, 2, 3], &[]), &members, 5), "transfer leadership to n2");
 
-        let mut members = [1, 2, 3, 4, 5].map(|node| member(node, true));
-        members[2..].iter_mut().for_each(|member| member.reachable = false);
-        let five = membership(&[1, 2, 3], &[4, 5]);
-        assert_eq!(step(1, &five, &members, 5), "nothing");
+        let mut members = [1, 2, 3, 4, 5, 6, 7].map(|node| member(node, true));
+        members[1..5].iter_mut().for_each(|member| member.reachable = false);
+        let seven = membership(&[1, 2, 3, 4, 5], &[6, 7]);
+        assert_eq!(step(1, &seven, &members, 7), "nothing");
         members[2].reachable = true;
-        assert_eq!(step(1, &five, &members, 5), "AddNode 4, AddNode 5");
+        assert_eq!(step(1, &seven, &members, 7), "AddNode 6, AddNode 7");
 
         let mut members = [Candidate { leaving: true, ..member(1, true) }, member(2, true)];
         members[1].reachable = false;

@@ -443,3 +443,17 @@ fn leader_of_the_first_level_sends_no_level() {
     let mut fixture = Fixture::with(false, Level::FIRST, Level::RAISED);
     assert_eq!(fixture.ask(&heartbeat(1)).unwrap().level, Some(Level::FIRST));
 }
+
+#[test]
+fn answer_for_an_earlier_process_does_not_cost_the_current_one_its_lease() {
+    let mut leader = Fixture::new();
+    leader.record(&Heartbeat { nonce: Nonce { process: 9, sequence: 500 }, ..heartbeat(500) });
+    let (_, earlier) = leader.leases.take_pending().remove(0);
+    leader.record(&heartbeat(1));
+    leader.step(|leases, state, ctx| leases.grant(HOST, &earlier, state, &[NodeId(1)], ctx));
+    assert!(!leader.confirm()[0].members.is_empty());
+    for sequence in 2..60 {
+        leader.pass(SECOND);
+        assert!(leader.ask(&heartbeat(sequence)).unwrap().ttl > Duration::ZERO, "heartbeat {sequence}");
+    }
+}

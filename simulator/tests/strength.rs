@@ -205,11 +205,12 @@ fn every_rare_event_occurs_and_the_node_survives() {
         Fault { lasts: Spread::millis(12_000, 12_000), ..every(FaultKind::Isolate, 5_000, 10_000) },
     ]);
     scenario.cluster.storage = Storage::Redb;
-    scenario.cluster.chunk_bytes = 128;
+    (scenario.cluster.chunk_bytes, scenario.cluster.snapshot_part_bytes) = (128, 256);
     scenario.hypervisor.guest_crashes = Chance::one_in(2);
     scenario.hypervisor.lifetime = Spread::millis(100, 5_000);
     for event in RareEvent::ALL {
-        let rarely_passed = event.name().starts_with("hypervisor") || *event == RareEvent::DiskPartlyFreed;
+        let rarely_passed = event.name().starts_with("hypervisor")
+            || [RareEvent::DiskPartlyFreed, RareEvent::ClientAsksForBackup].contains(event);
         *scenario.buggify.chance_mut(*event) = Chance::one_in(if rarely_passed { 2 } else { 40 });
     }
     let mut fired = std::collections::BTreeMap::new();

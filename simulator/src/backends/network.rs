@@ -1,8 +1,10 @@
 //! The network as the node sees it: an outbox that the engine empties, and an address book.
+//!
+//! The book is the daemon's own. The next message would repair most of its mistakes, so each change is checked here.
 
 use std::collections::BTreeMap;
 
-use blixard_node::ids::NodeId;
+use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::key::Key;
 use blixard_node::member::{Member, Peer};
 use blixard_node::message::Message;
@@ -25,14 +27,20 @@ pub struct SimNetwork {
     outbox: Vec<Sent>,
     book: AddressBook<Place>,
     connections: BTreeMap<Peer, Place>,
+    /// The newest directory.
+    listed: BTreeMap<NodeId, (Option<Incarnation>, Address<Place>)>,
 }
 
 impl SimNetwork {
     /// A network that knows the addresses of `peers`.
     #[must_use]
     pub fn new(peers: &[Member]) -> Self {
-        let mut network =
-            Self { outbox: Vec::new(), book: AddressBook::default(), connections: BTreeMap::new() };
+        let mut network = Self {
+            outbox: Vec::new(),
+            book: AddressBook::default(),
+            connections: BTreeMap::new(),
+            listed: BTreeMap::new(),
+        };
         blixard_runtime::Network::directory(&mut network, peers.to_vec());
         network
     }
@@ -40,11 +48,41 @@ impl SimNetwork {
     /// A message of `peer` arrived from a host with this key: from now on there is a connection.
     pub fn connected(&mut self, peer: Peer, at: Place, key: Option<Key>) {
         let address = Address { at, key };
-        if !self.book.is_connected(peer, &address) {
-            self.book.disconnected(peer);
-            self.book.connected(peer, address);
-            self.connections.insert(peer, at);
+        if self.book.is_connected(peer, &address) {
+            return;
         }
+        let before = self.place_of(peer.node);
+        self.book.disconnected(peer);
+        self.book.connected(peer, address);
+        self.connections.insert(peer, at);
+        let Some((incarnation, listed)) = self.listed.get(&peer.node) else { return };
+        if *incarnation != Some(peer.incarnation) {
+            assert_eq!(self.place_of(peer.node), before, "an impostor has changed an address");
+        } else if listed.key.is_none() || listed.key == key {
+            assert_eq!(self.place_of(peer.node), Some(at), "a member's new address is ignored");
+        }
+    }
+
+    /// A stranger with its own key tries to connect as a member whose key is known.
+    pub(crate) fn forged(&mut self, peer: Peer, key: Key) {
+        let is_listed = self.listed.get(&peer.node).is_some_and(|(incarnation, listed)| {
+            *incarnation == Some(peer.incarnation) && listed.key.is_some_and(|listed| listed != key)
+        });
+        let before = self.place_of(peer.node);
+        let is_accepted =
+            is_listed && self.book.connected(peer, Address { at: Place::of(999), key: Some(key) });
+        assert!(!is_accepted && self.place_of(peer.node) == before, "a stranger has changed an address");
+    }
+
+    /// Whether the network has a place for all members with a valid address.
+    pub(crate) fn knows(&self, members: &[Member]) -> bool {
+        members
+            .iter()
+            .all(|member| Place::at(&member.address).is_none() || self.place_of(member.node).is_some())
+    }
+
+    fn place_of(&self, node: NodeId) -> Option<Place> {
+        self.book.to_node(node).map(|(_, address)| address.at)
     }
 
     /// No process listens at a place any more, so the connections from there time out.
@@ -69,8 +107,7 @@ impl SimNetwork {
 
 impl blixard_runtime::Network for SimNetwork {
     fn send(&mut self, to: NodeId, message: Message) {
-        let place = self.book.to_node(to).map(|(_, address)| address.at);
-        self.outbox.push(Sent { to, place, message });
+        self.outbox.push(Sent { to, place: self.place_of(to), message });
     }
 
     fn answer(&mut self, to: Peer, message: Message) {
@@ -81,9 +118,22 @@ impl blixard_runtime::Network for SimNetwork {
     fn directory(&mut self, members: Vec<Member>) {
         let entry = |member: Member| {
             let address = Address { at: Place::at(&member.address)?, key: member.key };
-            Some((member.node, member.incarnation, address))
+            Some((member.node, (member.incarnation, address)))
         };
-        self.book.list(members.into_iter().filter_map(entry));
+        let before = std::mem::replace(&mut self.listed, members.into_iter().filter_map(entry).collect());
+        self.book.list(
+            self.listed.iter().map(|(node, (incarnation, address))| (*node, *incarnation, address.clone())),
+        );
+        for (node, (_, address)) in &self.listed {
+            let (place, has_moved) =
+                (self.place_of(*node), before.get(node).is_none_or(|(_, old)| old.at != address.at));
+            let is_connected =
+                self.connections.iter().any(|(peer, at)| peer.node == *node && Some(*at) == place);
+            assert!(
+                !has_moved || is_connected || place == Some(address.at),
+                "an old address outlives the directory"
+            );
+        }
     }
 }
 

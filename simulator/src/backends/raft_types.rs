@@ -3,6 +3,7 @@
 use blixard_node::message::{Body, Message};
 
 pub(crate) const APPEND: u64 = 3;
+pub(crate) const APPEND_RESPONSE: u64 = 4;
 pub(crate) const REQUEST_VOTE: u64 = 5;
 pub(crate) const VOTE: u64 = 6;
 pub(crate) const HEARTBEAT: u64 = 8;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use blixard_node::access::{Caller, PersonName, UserRole};
 use blixard_node::command::{Action, Command};
 use blixard_node::error::RequestError;
-use blixard_node::ids::Revision;
+use blixard_node::ids::{NodeId, Revision};
 use blixard_node::key::Key;
 use blixard_node::level::Level;
-use blixard_node::request::{Reply, Request, Write};
+use blixard_node::request::{Read, Reply, Request, Write};
 use blixard_node::state::{Author, State};
 use blixard_node::time::WallMs;
 
@@ -50,6 +50,7 @@ fn rank(role: UserRole) -> Rank {
 /// The rank that a request needs.
 fn needed(request: &Request) -> Rank {
     match request {
+        Request::Read { read: Read::ChangedSecrets { .. }, .. } => 2,
         Request::Read { .. } => 1,
         Request::TransferLeader { .. } | Request::Backup { .. } => 3,
         Request::Write { write, .. } => match write {
@@ -71,6 +72,28 @@ fn needed(request: &Request) -> Rank {
             | Write::Revoke { .. } => 3,
         },
     }
+}
+
+/// Asks the state whether users of hosts may make a request, and whether logins end in time. The simulated callers are
+/// root, and no run lasts as long as a login.
+pub(super) fn try_callers(state: &State, request: &Request) -> Result<(), Finding> {
+    let is_judged_wrongly = |role: UserRole| {
+        let user = Caller::User { node: NodeId(1), uid: 1_000, role };
+        state.permit(Some(user), request.needs()).is_ok() != (rank(role) >= needed(request))
+    };
+    let ends_wrongly = state.people.iter().any(|(_, person)| {
+        let log_in = Write::LogIn { key: Key([1; 32]) };
+        let may = |at| state.permit_write(Some(Caller::Key(person.key)), &log_in, WallMs(at)).is_ok();
+        person.login_until.is_some_and(|until| !may(until.0 - 1) || may(until.0))
+    });
+    let rules = [
+        (
+            UserRole::ALL.into_iter().any(is_judged_wrongly),
+            "a user of a host gets other rights than the role has",
+        ),
+        (ends_wrongly, "a login ends at a wrong time"),
+    ];
+    super::rollouts::first(&rules).map_or(Ok(()), |problem| Err(Finding::new("access", problem.into())))
 }
 
 impl Access {

@@ -29,10 +29,14 @@ impl Replayer {
 
     /// Repeats a turn, and returns the digests of its effects.
     pub(crate) fn turn(&mut self, now: Now, inputs: Vec<Input>, confidential: Vec<Bytes>) -> Vec<Digest> {
+        self.run(now, inputs, confidential);
+        self.digester.digests(&self.effects)
+    }
+
+    pub(super) fn run(&mut self, now: Now, inputs: Vec<Input>, confidential: Vec<Bytes>) {
         self.effects = Effects::default();
         self.node.replay_with(confidential);
         run_turn(&mut self.node, now, inputs, &mut self.effects);
-        self.digester.digests(&self.effects)
     }
 
     /// The effects of the newest turn, in words.

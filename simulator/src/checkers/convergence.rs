@@ -8,13 +8,14 @@ use blixard_node::command::HostSpec;
 use blixard_node::hypervisor::{Guest, Run};
 use blixard_node::ids::{NodeId, Revision, VmId};
 use blixard_node::level::Level;
+use blixard_node::space::KeptVolumes;
 use blixard_node::spec::{Health, Phase, RestartPolicy, Wanted};
 use blixard_node::state::hash::hash_of;
-use blixard_node::state::{State, Vm};
+use blixard_node::state::{Host, State, Vm};
 
 use super::missing::Missing;
 use super::model::room::Room;
-use super::model::{is_lost, needs_host, should_run};
+use super::model::{hosts_of, is_lost, needs_host, should_run};
 use super::replay::Replay;
 use super::single_run::{Alive, SingleRun};
 use super::view::NodeView;
@@ -36,6 +37,8 @@ pub(crate) struct Up {
     pub(crate) halted: BTreeSet<VmId>,
     /// The runs that have arrived from other hosts, and have never executed here.
     pub(crate) arrived: BTreeSet<Run>,
+    /// The volumes on its disk, if its daemon measures them all the time.
+    pub(crate) volumes: Option<Vec<KeptVolumes>>,
 }
 
 /// A healed cluster with a leader.
@@ -123,6 +126,9 @@ impl Healed<'_> {
             Some(host) if host.spec.is_low_on_space() && self.state.level >= Level::PAUSES => {
                 ("still counts as low on disk space", format!("record the free space of host {id}"))
             }
+            Some(host) if self.state.level >= Level::VOLUMES && !self.has_volumes(node, host, up) => {
+                ("keeps other volumes than the state says", format!("record the volumes of host {id}"))
+            }
             Some(host) if up.assignments < host.assignments_revision => {
                 let step =
                     format!("send the assignments of entry {} to host {id}", host.assignments_revision.0);
@@ -141,6 +147,15 @@ impl Healed<'_> {
             Some(_) => return None,
         };
         Some(Missing::new(format!("host {id} {problem}"), self.leader, step))
+    }
+
+    /// Whether the state has the volumes that no VM of a host uses now.
+    fn has_volumes(&self, node: NodeId, host: &Host, up: &Up) -> bool {
+        let rests = |kept: &&KeptVolumes| {
+            self.state.vms.get(&kept.vm).is_none_or(|vm| hosts_of(vm).all(|at| at != node))
+        };
+        let recorded = host.volumes.iter().flat_map(|volumes| volumes.iter()).filter(rests);
+        up.volumes.as_ref().is_none_or(|volumes| recorded.eq(volumes.iter().filter(rests)))
     }
 
     fn awaited(&self) -> Option<Missing> {
@@ -309,6 +324,7 @@ mod tests {
         };
         let (guests, halted) = (vms.map(|vm| (vm.id, guest(vm).into())).collect(), BTreeSet::new());
         let host = Up {
+            volumes: None,
             level: Level::NEWEST,
             offers,
             assignments: Revision(u64::MAX),

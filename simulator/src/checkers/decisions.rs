@@ -74,7 +74,7 @@ fn compare(vm: &Vm, chosen: Option<NodeId>, expected: Option<NodeId>) -> Result<
 }
 
 /// The host that the VM moves to, or else the best one.
-fn best(room: &Room<'_>, vm: &Vm) -> Option<NodeId> {
+pub(super) fn best(room: &Room<'_>, vm: &Vm) -> Option<NodeId> {
     vm.moves_to.filter(|to| room.fits(vm, *to)).or_else(|| room.best(vm, room.hosts_for(vm)))
 }
 
@@ -133,10 +133,37 @@ fn made_room(state: &State, name: &VmName, stopped: &[VmPlacement]) -> Result<()
     let could_stay =
         |kept: &Vm| room.without(node, |other| stops(other) && other.id != kept.id).fits(vm, node);
     let is_wrong = |other: &&&Vm| stops(other) && (priority(other) >= priority(vm) || could_stay(other));
-    match room.on(node).iter().find(is_wrong) {
-        Some(other) => {
-            wrong(other, format!("stops for VM {name}, although it is as important or not in the way"))
-        }
+    if let Some(other) = room.on(node).iter().find(is_wrong) {
+        return wrong(other, format!("stops for VM {name}, although it is as important or not in the way"));
+    }
+    least_important_stop(state, vm, node, &stops)
+}
+
+/// Checks that less important VMs could not have made the room, here or on another host.
+fn least_important_stop(
+    state: &State,
+    vm: &Vm,
+    node: NodeId,
+    stops: &dyn Fn(&Vm) -> bool,
+) -> Result<(), Finding> {
+    /// The leader compares at most so many hosts.
+    const CHOICE_MAX: usize = 16;
+    let room = Room::of(state);
+    let yields = |other: &Vm, to: i64| should_run(other) && other.moves_to.is_none() && priority(other) < to;
+    let stopped = || room.on(node).iter().copied().filter(|other| stops(other));
+    let could_stay = |kept: &&Vm| {
+        room.without(node, |other| other.id != kept.id && stops(other) || yields(other, priority(kept)))
+            .fits(vm, node)
+    };
+    if let Some(other) = stopped().find(could_stay) {
+        return wrong(other, format!("stops for VM {}, although less important VMs could", vm.name));
+    }
+    let highest = stopped().map(priority).max().unwrap_or(i64::MIN);
+    let is_cheaper = |host: &&NodeId| room.without(**host, |other| yields(other, highest)).fits(vm, **host);
+    // No VM stops only because of an anti-affinity.
+    let has_choice = state.hosts.len() <= CHOICE_MAX && vm.spec.scheduling.anti_affinity.is_empty();
+    match state.hosts.keys().filter(|_| has_choice).find(is_cheaper) {
+        Some(host) => wrong(vm, format!("could get room on host {} from less important VMs", host.0)),
         None => Ok(()),
     }
 }

@@ -8,6 +8,7 @@ mod addresses;
 mod answers;
 mod applied;
 mod artifacts;
+mod assignments;
 mod capacity;
 pub(crate) mod checkpoints;
 mod convergence;
@@ -15,6 +16,7 @@ mod decisions;
 pub(crate) mod downtime;
 mod durability;
 mod duties;
+mod effects;
 mod election;
 mod ends;
 mod feature_level;
@@ -22,14 +24,17 @@ mod fences;
 mod history;
 mod leases;
 pub mod linearizability;
+pub(crate) mod lists;
 mod log_matching;
 mod membership;
 mod missing;
 mod model;
 mod placement;
 mod policies;
+mod questions;
 mod reads;
 pub(crate) mod recorded;
+pub(crate) mod rehearsals;
 mod replay;
 mod replicas;
 mod requests;
@@ -38,6 +43,7 @@ mod rollouts;
 mod secrets;
 mod single_run;
 mod transitions;
+mod trials;
 pub(crate) mod turns;
 mod view;
 mod volumes;
@@ -76,6 +82,9 @@ const CONFIGURATIONS_MAX: usize = 1_000_000;
 #[derive(Debug)]
 pub struct Checkers {
     violation: Option<Violation>,
+    /// The first violation that counts only if the run has no other.
+    lesser_violation: Option<Violation>,
+    trials: Option<trials::Trials>,
     /// The VMs for which somebody has asked for a pause.
     pub(crate) may_pause: BTreeSet<VmName>,
     election: election::ElectionSafety,
@@ -129,6 +138,8 @@ impl Checkers {
     pub fn new(kill_grace: Duration, lease_ttl: Duration) -> Self {
         Self {
             violation: None,
+            lesser_violation: None,
+            trials: None,
             may_pause: BTreeSet::new(),
             election: election::ElectionSafety::default(),
             log_matching: log_matching::LogMatching::default(),
@@ -153,6 +164,16 @@ impl Checkers {
             compared: 0,
             logs: BTreeMap::new(),
         }
+    }
+
+    /// The same checkers, which also try commands on copies of the state.
+    pub(crate) fn with_trials(self) -> Self {
+        Self { trials: Some(trials::Trials::default()), ..self }
+    }
+
+    /// The hash of the state after an entry, if any node has applied it.
+    pub(crate) fn state_hash(&self, revision: Revision, term: u64) -> Option<u64> {
+        self.applied.record(revision).filter(|record| record.term == term).map(|record| record.state_hash)
     }
 
     /// The cluster was replaced by a new one, which begins with an earlier state. Only what runs on the
@@ -339,6 +360,12 @@ impl Checkers {
         state_hash: u64,
     ) -> Result<(), Finding> {
         let effect = self.replay.applied(node, revision, state_hash)?;
+        let trial = self
+            .trials
+            .as_mut()
+            .zip(self.replay.state())
+            .map(|(trials, state)| trials.look(state, &effect.seen));
+        self.note_for_end(at, effect.lesser.map_or(trial.unwrap_or(Ok(())), Err));
         if let Some((vm, deletion)) = effect.deleted {
             self.volumes.deleted(vm, deletion);
         }
@@ -357,6 +384,7 @@ impl Checkers {
             self.policies.changed(state, vm)?;
         }
         if let Some((id, write, answer)) = effect.write {
+            self.requests.check_caller(id, effect.by).map_err(|found| found.index(revision.0))?;
             if let (Write::ChooseVolumes { generation: None, .. }, Ok(_)) = (&write, &answer) {
                 effect.seen.iter().for_each(|vm| self.volumes.chosen(vm.id));
             }
@@ -533,13 +561,27 @@ impl Checkers {
             && self.violation.is_none()
             && (!self.is_recorded || recorded::PROPERTIES.contains(&finding.property))
         {
-            let Finding { property, mut message, subjects } = finding;
-            let vm = subjects.name.as_ref().map(|name| format!("VM {name}"));
-            if let Some(vm) = vm.or_else(|| subjects.vm.map(|vm| self.replay.name_of(VmId(vm)))) {
-                message.insert_str(0, &format!("{vm} "));
-            }
-            self.violation = Some(Violation { property, message, at, subjects: *subjects });
+            self.violation = Some(self.violation_of(at, finding));
         }
+    }
+
+    /// Keeps a finding until the end of the run. It may lead to a greater one, or follow from one.
+    pub(crate) fn note_for_end(&mut self, at: Time, result: Result<(), Finding>) {
+        if let (Err(finding), None) = (result, &self.lesser_violation) {
+            self.lesser_violation = Some(self.violation_of(at, finding));
+        }
+    }
+
+    pub(crate) fn take_lesser_violation(&mut self) -> Option<Violation> {
+        self.lesser_violation.take()
+    }
+
+    fn violation_of(&self, at: Time, Finding { property, mut message, subjects }: Finding) -> Violation {
+        let vm = subjects.name.as_ref().map(|name| format!("VM {name}"));
+        if let Some(vm) = vm.or_else(|| subjects.vm.map(|vm| self.replay.name_of(VmId(vm)))) {
+            message.insert_str(0, &format!("{vm} "));
+        }
+        Violation { property, message, at, subjects: *subjects }
     }
 }
 

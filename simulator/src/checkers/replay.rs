@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use blixard_node::access::Caller;
 use blixard_node::codec::decode_command;
 use blixard_node::command::{Action, Command};
 use blixard_node::ids::{Epoch, Generation, NodeId, RequestId, Revision, VmId};
@@ -21,7 +22,7 @@ use super::capacity::words;
 use super::secrets;
 use super::view::NodeView;
 use super::volumes::Deletion;
-use super::{Finding, answers, model, placement, transitions};
+use super::{Finding, answers, effects, model, placement, transitions};
 
 #[derive(Debug, Default)]
 pub(super) struct Replay {
@@ -149,6 +150,10 @@ pub(super) struct Effect {
     pub(super) gone: Vec<VmId>,
     /// A client's write, with its answer.
     pub(super) write: Option<(RequestId, Write, Answer)>,
+    /// The caller of that write.
+    pub(super) by: Option<Caller>,
+    /// A violation that counts only if the run has no other.
+    pub(super) lesser: Option<Finding>,
     /// Entries were not seen, so anything may have changed.
     pub(super) has_gap: bool,
     /// VMs that are no longer assigned to a host, and whether frozen runs may be left there.
@@ -184,9 +189,7 @@ impl Replay {
     fn apply(&mut self, revision: Revision, command: &Command, state_hash: u64) -> Result<Effect, Finding> {
         let is_complete = !self.has_gaps() && !self.began_late;
         let Some(state) = &mut self.state else { return Ok(Effect::default()) };
-        let mut names = names_in(state, command);
-        // Any entry can end the turn of one VM, and begin that of another.
-        names.extend(state.vms.values().filter(|vm| vm.rollout.is_some()).map(|vm| vm.name.clone()));
+        let names = names_of(state, command);
         let doomed = doomed(state, command);
         let before: Vec<_> = names.iter().filter_map(|name| state.vms.get(name)).cloned().collect();
         let seats = placement::seats(state, &names);
@@ -231,6 +234,7 @@ impl Replay {
         self.access.applied(state, command, changed)?;
         secrets::applied(command, revision)?;
         placement::check(state, revision, &seats)?;
+        let lesser = effects::check(&before, state, command, applied.answer.as_ref()).err();
         let write = write.zip(applied.answer);
         if let Some(((id, write, expected), answer)) = &write {
             let wrong = |why| {
@@ -248,7 +252,18 @@ impl Replay {
         let gone = names.iter().zip(old).filter(|(name, _)| !state.vms.contains_key(name));
         let gone = gone.filter_map(|(_, old)| Some(old?.0)).collect();
         self.note_versions(revision, names)?;
-        Ok(Effect { lost, deleted, updated, seen, gone, freed, write, has_gap: false })
+        Ok(Effect {
+            lost,
+            deleted,
+            updated,
+            seen,
+            gone,
+            freed,
+            write,
+            by: command.by,
+            lesser,
+            has_gap: false,
+        })
     }
 
     /// Continues with the state of `node`, because entries in between were not seen.
@@ -459,7 +474,14 @@ fn deletion(state: &State, before: &Vm, command: &Command) -> Option<(VmId, Dele
     Some((before.id, deletion))
 }
 
-/// The VMs that a command may change.
+/// The VMs that a command may change. Any entry can end the turn of one VM in a roll-out, and begin that of another.
+pub(super) fn names_of(state: &State, command: &Command) -> Vec<VmName> {
+    let mut names = names_in(state, command);
+    names.extend(state.vms.values().filter(|vm| vm.rollout.is_some()).map(|vm| vm.name.clone()));
+    names
+}
+
+/// The VMs that a command is about.
 fn names_in(state: &State, command: &Command) -> Vec<VmName> {
     let on_host = |node: &NodeId| {
         let host = state.hosts.get(node);

@@ -26,6 +26,8 @@ pub(super) struct Requests {
     open: BTreeMap<(NodeId, Ticket), Open>,
     /// The first write that arrived under each ID.
     writes: BTreeMap<RequestId, Write>,
+    /// The callers that have sent each ID.
+    callers: BTreeMap<RequestId, Vec<Caller>>,
     /// The writes that were applied, in this order.
     applied: Vec<RequestId>,
     answers: BTreeMap<RequestId, Answer>,
@@ -49,6 +51,7 @@ impl Requests {
     ) {
         if let Request::Write { id, write } = request {
             self.writes.entry(*id).or_insert_with(|| write.clone());
+            self.callers.entry(*id).or_default().push(caller);
         }
         self.open.insert(at, Open { caller, request: request.clone(), since });
     }
@@ -62,6 +65,18 @@ impl Requests {
     pub(super) fn applied_write(&self, age: usize) -> Option<(RequestId, &Write)> {
         let id = self.applied.iter().rev().nth(age)?;
         Some((*id, self.writes.get(id)?))
+    }
+
+    /// The log has a write of a person. It must name that person, because the roles are checked again.
+    pub(super) fn check_caller(&self, id: RequestId, by: Option<Caller>) -> Result<(), Finding> {
+        let people =
+            self.callers.get(&id).filter(|all| all.iter().all(|caller| matches!(caller, Caller::Key(_))));
+        match people {
+            Some(people) if by.is_none_or(|by| !people.contains(&by)) => {
+                Err(Finding::new("access", "the log names another caller than the one of the request".into()))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn applied(&mut self, id: RequestId, write: &Write, answer: Answer) -> Result<(), Finding> {
@@ -139,6 +154,12 @@ impl Requests {
                 let is_forgotten = id.born < state.sessions.floor() && !replay.has_session(id.client);
                 let has_expired = is_forgotten || later >= state.settings.answers_max;
                 return (!has_expired).then_some("its session has not expired");
+            }
+            Err(RequestError::BelowLevel { needs, level, .. }) if !is_reused => {
+                // Without roles, every caller but an admin gets this answer.
+                let is_about_roles = (needs.0, level.0) == (3, 1);
+                let is_wrong = !is_about_roles && *needs != writes::level(write) || needs <= level;
+                return is_wrong.then_some("the feature level is high enough");
             }
             Err(RequestError::InvalidSpec { .. }) if !limits::allow(write) => return None,
             Err(error) if writes::decides(error) => Err(error.clone()),

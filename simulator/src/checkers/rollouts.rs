@@ -26,7 +26,8 @@ pub(super) fn check(
     }
 }
 
-fn first(rules: &[(bool, &'static str)]) -> Option<&'static str> {
+/// The problem of the first rule that is broken.
+pub(super) fn first(rules: &[(bool, &'static str)]) -> Option<&'static str> {
     rules.iter().find(|(is_broken, _)| *is_broken).map(|(_, problem)| *problem)
 }
 

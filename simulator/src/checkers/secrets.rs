@@ -19,9 +19,12 @@ pub(super) fn missing(leader: NodeId, state: &State, members: &Membership) -> Op
     // Only a leader with a copy can make others.
     key_of(leader)?;
     let is_member = |node| node == OPERATOR || state.hosts.contains_key(&node);
+    // A host that was lost just after its upgrade has announced its level, but not its key.
+    let can_get_copy =
+        |node| state.hosts.get(node).is_none_or(|host| !host.lost || host.spec.key().is_some());
     let problem = if key_of(OPERATOR) != keyring.recovery {
         "the recovery key cannot open the secrets"
-    } else if members.voters.iter().any(|voter| key_of(*voter).is_none()) {
+    } else if members.voters.iter().any(|voter| key_of(*voter).is_none() && can_get_copy(voter)) {
         "a voter cannot open the secrets"
     } else if !keyring.copies.iter().all(|copy| is_member(copy.reader.node)) {
         "a removed host can open new secrets"

@@ -126,13 +126,14 @@ impl ExploreArgs {
         self.state.iter().try_for_each(|file| files::replace(file, &format!("{}{}", *PROGRAM, json!(search))))
     }
 
-    fn report(&self, Found { scenario, report }: &Found) -> Result<(), String> {
+    fn report(&self, Found { scenario, report, origin }: &Found) -> Result<(), String> {
         let file = self.artifacts.join(format!("{}.toml", scenario.name));
         files::replace(&file, &scenario.to_toml())?;
         let (file, arguments) = (file.display().to_string(), self.system.arguments());
         if self.json {
             let mut object = output::json_of(report, &file, &arguments, 0, false);
             (object["type"], object["file"]) = ("failure".into(), file.into());
+            object["origin"] = origin.as_str().into();
             print::line(object);
         } else {
             print::line(output::summary(report, &file, &arguments));

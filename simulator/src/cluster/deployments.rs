@@ -16,7 +16,7 @@ use blixard_node::time::Duration;
 
 use super::{Cluster, ClusterEvent};
 use crate::engine::{Event, Simulation};
-use crate::scenario::secrets_of;
+use crate::scenario::secrets::{TOKEN, secrets_of, token_of};
 use crate::workload::draw;
 
 const VMS: u64 = 4;
@@ -34,9 +34,9 @@ impl Simulation<'_, Cluster> {
             let name = VmName::new(format!("app-{number}")).expect("a name");
             let vm = self.system.checkers.state().and_then(|state| state.vms.get(&name)).cloned();
             let write = match (vm, release) {
-                (None, _) => Write::CreateVm { spec: self.new_app(&name, rng).into(), name },
+                (None, _) => Write::CreateVm { spec: with_token(&name, self.new_app(&name, rng)), name },
                 (Some(vm), Some(release)) => {
-                    let spec = VmSpec { payload: release.into(), ..as_file(&vm, rng) }.into();
+                    let spec = with_token(&name, VmSpec { payload: release.into(), ..as_file(&vm, rng) });
                     Write::ApplyVm { name, generation: None, spec }
                 }
                 // An operator who changes their mind in the middle of a roll-out does not undo that at once.
@@ -95,7 +95,7 @@ impl Simulation<'_, Cluster> {
             14 => spec = other,
             _ => {}
         }
-        Write::ApplyVm { name, generation, spec: spec.into() }
+        Write::ApplyVm { spec: with_token(&name, spec), name, generation }
     }
 
     fn look_up(&mut self, vm: &Vm, rng: &mut Rng) {
@@ -103,7 +103,13 @@ impl Simulation<'_, Cluster> {
         let read = match (rng.below(4), vm.address) {
             (0, Some(address)) => Read::Route(Destination::Address(address)),
             (0 | 1, _) => Read::Route(Destination::Name(name)),
-            (2, _) => Read::ChangedSecrets { secrets: secrets_of(&name), name },
+            (2, _) => {
+                let mut secrets = secrets_of(&name);
+                if let Secrets::Open(open) = &mut secrets {
+                    open.extend([TOKEN, Secrets::IDENTITY].map(|kept| (kept.into(), Default::default())));
+                }
+                Read::ChangedSecrets { secrets, name }
+            }
             _ => Read::GetVm { name },
         };
         self.ask_anybody(Request::Read { read, consistency: Consistency::Linearizable }, rng);
@@ -152,4 +158,17 @@ fn as_file(vm: &Vm, rng: &mut Rng) -> VmSpec {
         spec.secrets = if rng.ratio(1, 2) { kept } else { secrets_of(&vm.name) };
     }
     spec
+}
+
+/// Adds a secret that changes and an identity, if the VM has secrets. An update that keeps the password tries to change
+/// the identity.
+fn with_token(name: &VmName, mut spec: VmSpec) -> Arc<VmSpec> {
+    let token = token_of(&spec);
+    if let Secrets::Open(open) = &mut spec.secrets
+        && let Some(password) = open.get("password")
+    {
+        let identity = if password.0.is_empty() { "other" } else { name.as_str() };
+        open.extend([(TOKEN.into(), token), (Secrets::IDENTITY.into(), identity.as_bytes().to_vec().into())]);
+    }
+    spec.into()
 }

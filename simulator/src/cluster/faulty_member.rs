@@ -52,6 +52,10 @@ impl FaultyMembers {
         self.senders.contains(&node)
     }
 
+    pub(super) fn senders(&self) -> &BTreeSet<NodeId> {
+        &self.senders
+    }
+
     /// The strangers that a faulty member may have invited.
     pub(super) fn strangers(&self) -> impl Iterator<Item = NodeId> {
         self.senders.range(NodeId(FIRST_STRANGER)..).copied()

@@ -7,6 +7,7 @@ use blixard_node::ids::Incarnation;
 use blixard_node::input::Input;
 use blixard_node::key::{Credentials, Key};
 use blixard_node::level::Level;
+use blixard_node::member::Peer;
 use blixard_node::message::{Body, Message};
 
 use super::Cluster;
@@ -29,6 +30,7 @@ impl Simulation<'_, Cluster> {
             && knows_key(process.node(), message)
             && let Some(body) = marked(message.body.clone())
         {
+            process.network().forged(Peer { node: message.from, incarnation: message.incarnation }, KEY);
             // A refusal goes back to the stranger, not to the member.
             let incarnation =
                 if matches!(body, Body::Join(_)) { Incarnation(MARK) } else { message.incarnation };

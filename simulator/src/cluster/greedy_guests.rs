@@ -36,7 +36,7 @@ pub(super) struct GreedyGuests {
 
     /// The volumes on each host since the first measurement.
     volumes: BTreeMap<(usize, VmId), Volume>,
-    measuring: bool,
+    pub(super) measuring: bool,
 }
 
 #[derive(Debug)]

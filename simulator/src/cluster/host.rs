@@ -71,6 +71,10 @@ pub(super) struct ClusterHost {
     pub(super) shown: Shown,
     /// Turns of the process so far. Expensive checks run only every few turns.
     pub(super) turns: u64,
+    /// The copies of its store that were read for the process so far.
+    pub(super) read_backs: u8,
+    /// The key of each process, with the number of the last message of the run before it started.
+    pub(super) keys: Vec<(u64, Option<Key>)>,
     /// The rules for the turns of the newest process.
     pub(super) rules: Option<TurnRules>,
     pub(super) persistence: Persistence,
@@ -124,6 +128,8 @@ impl ClusterHost {
             leads: None,
             shown: Shown::default(),
             turns: 0,
+            read_backs: 0,
+            keys: Vec::new(),
             rules: None,
             persistence: Persistence::default(),
         }

@@ -162,8 +162,6 @@ struct Cluster {
     downtime: Downtime,
     /// The number of messages and orders that a quiet cluster does not need.
     chores: u64,
-    /// The first violation that counts only if the run has no other.
-    lesser_violation: Option<Violation>,
     /// The newest log entry whose content is in the trace.
     decided: u64,
     last_runs: probes::LastRuns,

@@ -7,8 +7,10 @@
 use std::collections::BTreeSet;
 
 use blixard_node::ids::{ClusterId, Incarnation, NodeId};
+use blixard_node::level::Level;
 use blixard_node::recovery::{SavedState, without_cluster};
-use blixard_node::state::{State, Vm};
+use blixard_node::spec::{Phase, Wanted};
+use blixard_node::state::{Host, State, Vm};
 use blixard_node::stored::{Identity, Stored};
 use blixard_node::time::Duration;
 use blixard_runtime::Disk as _;
@@ -49,11 +51,14 @@ impl Simulation<'_, Cluster> {
         };
         let known: BTreeSet<NodeId> = saved.state.hosts.keys().copied().collect();
         let old = saved.state.clone();
+        if self.system.checkers.state_hash(old.revision, saved.term).is_some_and(|hash| hash != old.hash()) {
+            self.fail("restores", format!("the saved state is not that of entry {}", old.revision.0));
+        }
         let begun =
             saved.into_new_cluster(node, cluster, rng.effect.u64()).map_err(|error| error.to_string());
         let begun = begun.and_then(|stored| match saved_state(&stored, true) {
-            Some(new) if continues(&old, &new.state) => Ok(stored),
-            _ => Err("the restored state has lost VMs, people, keys or the IDs of hosts".into()),
+            Some(new) if continues(&old, &new.state, node) => Ok(stored),
+            _ => Err("the restored state has lost a part of the old one".into()),
         });
         if !self.replace_store(first, begun) {
             return None;
@@ -170,22 +175,41 @@ impl Simulation<'_, Cluster> {
     }
 }
 
-fn continues(old: &State, new: &State) -> bool {
-    let is_kept = |vm: &Vm| {
-        new.vms.get(&vm.name).is_some_and(|kept| {
-            // A VM that was stopping gets the spec that waited for that.
-            let has_spec = kept.spec == vm.spec || kept.assigned.is_none() && kept.spec == *vm.newest_spec();
-            (kept.id, kept.wanted, kept.volumes_on) == (vm.id, vm.wanted, vm.volumes_on)
-                && has_spec
-                && kept.epoch > vm.epoch
+/// Whether the restored state has all of the old one. The checkers take it for the truth afterwards.
+fn continues(old: &State, new: &State, first: NodeId) -> bool {
+    let is_host_kept = |(node, host): (&NodeId, &Host)| {
+        new.hosts.get(node).is_some_and(|kept| {
+            (kept.awaited, kept.lost, kept.cordoned, kept.leaving, &kept.volumes)
+                == (true, true, host.cordoned, host.leaving && *node != first, &host.volumes)
         })
     };
-    (&old.removed, &old.keyring) == (&new.removed, &new.keyring)
+    (&old.removed, &old.keyring, &old.sessions, &old.settings)
+        == (&new.removed, &new.keyring, &new.sessions, &new.settings)
+        && new.level == old.level.max(Level(3))
         && old.people.iter().eq(new.people.iter())
-        && old.hosts.iter().all(|(node, host)| {
-            new.hosts.get(node).is_some_and(|kept| kept.awaited && kept.cordoned == host.cordoned)
-        })
-        && old.vms.values().all(|vm| vm.deleting || is_kept(vm))
+        && old.changes.iter().eq(new.changes.iter())
+        && old.hosts.iter().all(is_host_kept)
+        && old
+            .vms
+            .values()
+            .all(|vm| vm.deleting || new.vms.get(&vm.name).is_some_and(|kept| is_kept(vm, kept)))
+}
+
+fn is_kept(vm: &Vm, kept: &Vm) -> bool {
+    let fixed = |vm: &Vm| (vm.id, vm.wanted, vm.volumes_on, vm.generation, vm.paused, vm.last_host);
+    let place = |vm: &Vm| (vm.assigned.map(|(node, _)| node), vm.phase == Phase::Paused);
+    let should_run = kept.wanted == Wanted::Running && kept.ended != Some(kept.generation);
+    let has_spec = if kept.spec == vm.spec {
+        kept.address == vm.address && (kept.artifact == vm.artifact || vm.rollout.is_some())
+    } else {
+        // A VM that was stopping gets the spec that waited for that.
+        kept.assigned.is_none() && kept.spec == *vm.newest_spec()
+    };
+    has_spec
+        && (fixed(kept), &kept.hosts) == (fixed(vm), &vm.hosts)
+        && kept.epoch > vm.epoch
+        && (vm.ended.is_none() || kept.ended == vm.ended)
+        && (!should_run || place(kept) == place(vm))
 }
 
 /// The newest state, or an older one as from a backup.

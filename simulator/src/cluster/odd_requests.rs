@@ -13,6 +13,7 @@ use blixard_node::state::Vm;
 use super::Cluster;
 use super::host::private_key;
 use crate::engine::Simulation;
+use crate::scenario::RareEvent;
 use crate::workload::{draw, limits};
 
 /// The first ticket. Those of people come after these, and the clients' before them.
@@ -51,6 +52,23 @@ impl Simulation<'_, Cluster> {
         if let Some(to) = rng.pick(&self.system.askable).copied() {
             self.system.odd_requests += 1;
             self.ask(to, Ticket(TICKETS + self.system.odd_requests), 0, request);
+        }
+    }
+
+    /// A host has written a part of a snapshot. If it receives that one, a backup makes it write its own as well.
+    pub(super) fn maybe_ask_for_backup(&mut self, number: usize) {
+        let host = &self.hosts[number];
+        let Some((process, rules)) = host.process.as_ref().zip(host.own.rules.as_ref()) else { return };
+        let (to, from) = (host.node, process.node().revision());
+        // The next part of its own snapshot would be due at once.
+        let receives = process.deadline().is_none_or(|due| due > rules.began);
+        if receives
+            && !self.is_healed()
+            && self.system.askable.contains(&to)
+            && self.rare_events.fires(RareEvent::ClientAsksForBackup, number)
+        {
+            self.system.odd_requests += 1;
+            self.ask(to, Ticket(TICKETS + self.system.odd_requests), 0, Request::Backup { from });
         }
     }
 

@@ -101,6 +101,8 @@ impl Simulation<'_, Cluster> {
                 }
                 self.system.checkers.on_host(host.node, host.own.offers.capacity);
                 host.process = Some(Box::new(process));
+                let key = self.key(number);
+                self.hosts[number].own.keys.push((self.counts.sent, key));
                 self.check_opening(number, config);
                 self.take_checkpoint(number);
                 self.counts.starts += 1;

@@ -16,6 +16,7 @@ use blixard_runtime::record::{Block, BlockKind, Segment};
 
 use super::Cluster;
 use crate::checkers::checkpoints::Replayer;
+use crate::checkers::lists;
 use crate::engine::probes::ClusterProbe;
 use crate::engine::{Simulation, streams};
 use crate::trace::violation::Finding;
@@ -31,6 +32,8 @@ pub(super) struct Recorder {
     rng: Rng,
     /// The average number of turns between two checkpoints. None if the run does not record.
     every: Option<u64>,
+    /// The limit on lists was checked. That is done once in a run.
+    has_listed: bool,
     /// By host.
     shadows: BTreeMap<usize, Shadow>,
     kept: Option<Rc<RefCell<Vec<Segment>>>>,
@@ -48,7 +51,7 @@ impl Recorder {
     pub(super) fn of_seed(seed: u64) -> Self {
         let mut rng = Rng::new(seed, streams::CHECKPOINTS);
         let every = rng.ratio(1, RUNS).then(|| rng.between(TURNS[0], TURNS[1]));
-        Self { rng, every, shadows: BTreeMap::new(), kept: None }
+        Self { rng, every, has_listed: false, shadows: BTreeMap::new(), kept: None }
     }
 
     pub(super) fn keeping(seed: u64, segments: Rc<RefCell<Vec<Segment>>>) -> Self {
@@ -103,7 +106,13 @@ impl Simulation<'_, Cluster> {
         };
         let result = match process.checkpoint(host.clock.read()) {
             Ok(None) => return,
-            Ok(Some(checkpoint)) => self.system.recorder.begin(number, &checkpoint),
+            Ok(Some(checkpoint)) => {
+                if has_lists(process.node()) && !std::mem::replace(&mut self.system.recorder.has_listed, true)
+                {
+                    self.fail_at_end(lists::check(&checkpoint));
+                }
+                self.system.recorder.begin(number, &checkpoint)
+            }
             Err(error) => Err(error.to_string()),
         };
         self.hit(ClusterProbe::Checkpoint);
@@ -127,4 +136,11 @@ impl Simulation<'_, Cluster> {
             |why| Finding::new("replay", format!("the record of host {} cannot be replayed: {why}", node.0));
         self.system.checkers.note(self.true_time(), result.map_err(|why| finding(why).nodes([node])));
     }
+}
+
+/// Whether a node answers stale reads with lists of some length, and will in its next turn.
+fn has_lists(node: &Node) -> bool {
+    node.membership().voters.contains(&node.id())
+        && node.consensus().applied == node.consensus().last_index
+        && node.state().is_some_and(|state| state.vms.len() >= 4)
 }

@@ -16,7 +16,7 @@ use super::host::Presence;
 use super::process::End;
 use super::{Cluster, Members, setup};
 use crate::backends::disk::Loss;
-use crate::checkers::{Missing, Overdue, Up, warnings};
+use crate::checkers::{Missing, Overdue, Up, rehearsals, warnings};
 use crate::engine::partitions::links_of;
 use crate::engine::{Ending, Simulation, streams};
 use crate::scenario::Outcome;
@@ -145,13 +145,14 @@ impl Simulation<'_, Cluster> {
     /// The end of a run without a violation so far.
     fn conclude(&mut self, core: &[usize]) -> Ending {
         self.close_histories();
+        self.fail_at_end(rehearsals::run(&mut Rng::new(self.seed, streams::REHEARSALS)));
         let now = self.true_time();
         let hosts = core.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let nodes = replicas(hosts.map(|process| process.node()).collect());
         nodes.iter().for_each(|node| node.check());
         let undecided = self.system.checkers.finish(now, &nodes).err();
         if !self.has_failed()
-            && let Some(violation) = self.system.lesser_violation.take()
+            && let Some(violation) = self.system.checkers.take_lesser_violation()
         {
             self.fail_with(violation);
         }
@@ -370,6 +371,11 @@ impl Simulation<'_, Cluster> {
                     knows,
                     guests,
                     halted,
+                    volumes: self
+                        .system
+                        .greedy_guests
+                        .measuring
+                        .then(|| host.own.hypervisor.get().kept_volumes()),
                     arrived: host.own.hypervisor.get().arrived().collect(),
                 },
             );

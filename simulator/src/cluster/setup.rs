@@ -50,7 +50,7 @@ impl Cluster {
             last_old_message: 0,
             left_behind: BTreeSet::new(),
             homes: vec![None],
-            checkers: Checkers::new(settings.kill_grace, scenario.cluster.longest_lease()),
+            checkers: Checkers::new(settings.kill_grace, scenario.cluster.longest_lease()).with_trials(),
             clients: Clients::new(&scenario.workload, seed, warm, &scenario.operations),
             clients_at: NEVER,
             askable: Vec::new(),
@@ -66,7 +66,6 @@ impl Cluster {
             coverage: Coverage::new(&settings),
             downtime: Default::default(),
             chores: 0,
-            lesser_violation: None,
             decided: 0,
             last_runs: probes::LastRuns::default(),
             frozen_runs: BTreeSet::new(),
@@ -224,6 +223,11 @@ impl Simulation<'_, Cluster> {
         // A process keeps its version until it ends, even if another one is installed.
         let level = host.process.as_ref().map_or(host.own.level, |process| process.node().level());
         (level >= Level::KEYS).then_some(host.own.key)
+    }
+
+    /// The key of the process that has sent a message. The host may have another one by now.
+    pub(super) fn key_of_sender(&self, number: usize, message: u64) -> Option<Key> {
+        self.hosts[number].own.keys.iter().rfind(|(sent, _)| *sent < message)?.1
     }
 
     /// Clients ask any member, whether it runs or not.

@@ -83,7 +83,7 @@ impl Simulation<'_, Cluster> {
         // cluster that was left behind.
         let has_invite = message.cluster.0 == 0 && !self.is_left_behind(number) && !self.is_stranger(from);
         let invited_by = self.key(number).filter(|_| has_invite).or(self.own_invite(from));
-        let credentials = Credentials { key: self.key(from), invited_by };
+        let credentials = Credentials { key: self.key_of_sender(from, id), invited_by };
         let place = self.hosts[from].own.place;
         let Some(process) = self.hosts[number].process.as_mut() else { return };
         let peer = Peer { node: message.from, incarnation: message.incarnation };
@@ -411,7 +411,7 @@ impl Simulation<'_, Cluster> {
 fn is_chore(body: &Body) -> bool {
     match body {
         Body::Raft(raft) => !raft.entries.is_empty(),
-        Body::Heartbeat(heartbeat) => heartbeat.volumes.is_some(),
+        Body::Heartbeat(heartbeat) => heartbeat.volumes.is_some() || heartbeat.urgent,
         Body::HeartbeatAck(ack) => ack.assignments.is_some(),
         Body::SnapshotChunk(_) | Body::WakeUp => true,
         _ => false,

@@ -4,21 +4,32 @@ use blixard_node::config::NodeConfig;
 use blixard_node::effects::Event;
 use blixard_node::ids::{NodeId, Ticket};
 use blixard_node::request::Reply;
-use blixard_runtime::TURN_INPUTS_MAX;
+use blixard_runtime::{Disk as _, DiskError, TURN_INPUTS_MAX};
 
 use super::Cluster;
 use crate::checkers::turns::{Turn, TurnRules};
 use crate::engine::Simulation;
-use crate::trace::violation::{Finding, Violation};
+use crate::scenario::Storage;
+use crate::trace::violation::Finding;
+
+/// The most copies of its store that are read for each process. Each takes as long as a start.
+const READ_BACKS_MAX: u8 = 4;
 
 impl Simulation<'_, Cluster> {
     /// A process has opened its disk.
     pub(super) fn check_opening(&mut self, number: usize, config: NodeConfig) {
+        let now = self.hosts[number].clock.local_at(self.true_time());
         let host = &mut self.hosts[number].own;
         let (node, found) = (config.id, host.disk.take_loaded());
-        host.rules = Some(TurnRules::new(config, &found));
+        (host.rules, host.read_backs) = (Some(TurnRules::new(config, &found, now)), 0);
+        // A replica has its own directory.
+        let members = if found.snapshot.is_none() { found.agent.members.clone() } else { Vec::new() };
         let result = host.persistence.opened(node, found, host.disk.take_batch().as_ref());
         self.fail_at_end(result);
+        if self.hosts[number].process.as_mut().is_some_and(|process| !process.network().knows(&members)) {
+            let message = format!("host {} has not given its stored directory to its network", node.0);
+            self.fail_at_end(Err(Finding::new("persistence", message).nodes([node])));
+        }
     }
 
     /// A turn is about to begin.
@@ -45,10 +56,15 @@ impl Simulation<'_, Cluster> {
         let host = &mut self.hosts[number];
         let Some((process, rules)) = host.process.as_mut().zip(host.own.rules.as_mut()) else { return };
         let (sent, orders) = (process.network().take(), process.hypervisor().take_orders());
-        let written = host.own.disk.take_batch();
+        let (written, running) = (host.own.disk.take_batch(), rules.running());
         let turn = Turn {
             now: rules.began,
             node: process.node(),
+            leads_on: rules.follow_term(process.node()),
+            wakes_at: process.node().deadline(),
+            running: &running,
+            notes: process.notes(),
+            faulty: self.system.faulty_members.senders(),
             written: written.as_ref(),
             events,
             sent: &sent,
@@ -57,9 +73,33 @@ impl Simulation<'_, Cluster> {
             cluster: &self.system.checkers,
         };
         let (result, persisted) = (rules.end(&turn), host.own.persistence.turn(&turn));
+        let fine = rules.end_fine(&turn);
         process.network().give_back(sent);
         self.system.checkers.note(self.true_time(), result);
-        self.fail_at_end(persisted);
+        self.fail_at_end(persisted.and(fine));
+        if written.as_ref().is_some_and(|batch| batch.snapshot_part.is_some()) {
+            self.maybe_ask_for_backup(number);
+        }
+        if written.is_some_and(|batch| batch.snapshot.is_some() || batch.snapshot_part.is_some()) {
+            self.read_back(number);
+        }
+    }
+
+    /// Reads a copy of a store. The next snapshot would repair most damage before a process reads it.
+    fn read_back(&mut self, number: usize) {
+        let (node, host) = (self.hosts[number].node, &mut self.hosts[number].own);
+        let is_sound = !host.suspect
+            && !host.disk_fault_armed
+            && !host.disk.is_dead()
+            && self.system.faulty_backend.is_none();
+        if self.scenario.cluster.storage == Storage::Redb && is_sound && host.read_backs < READ_BACKS_MAX {
+            host.read_backs += 1;
+            let result = match host.disk.copy().load() {
+                Err(DiskError::Full { .. }) => Ok(()),
+                found => host.persistence.read_back(node, found.ok().as_ref()),
+            };
+            self.fail_at_end(result);
+        }
     }
 
     /// A leader has marked a host lost. That can be too early although no VM happens to run there.
@@ -79,9 +119,6 @@ impl Simulation<'_, Cluster> {
 
     /// Keeps a violation until the end of the run. It may lead to a greater one, or follow from one.
     pub(super) fn fail_at_end(&mut self, result: Result<(), Finding>) {
-        if let Err(Finding { property, message, subjects }) = result {
-            let violation = Violation { property, message, at: self.true_time(), subjects: *subjects };
-            self.system.lesser_violation.get_or_insert(violation);
-        }
+        self.system.checkers.note_for_end(self.true_time(), result);
     }
 }

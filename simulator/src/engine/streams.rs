@@ -11,6 +11,7 @@ pub(crate) const LEFT_OUT: u64 = 7;
 pub(crate) const CLUSTER: u64 = 8;
 pub(crate) const PEOPLE: u64 = 9;
 pub(crate) const CHECKPOINTS: u64 = 10;
+pub(crate) const REHEARSALS: u64 = 11;
 pub(crate) const HYPERVISORS: u64 = 0x100;
 pub(crate) const HYPERVISORS_RARE: u64 = 0x180;
 pub(crate) const NODES: u64 = 0x200;

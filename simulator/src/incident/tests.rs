@@ -58,7 +58,7 @@ fn replay_has_all_effects_and_finds_the_faults() {
         found,
         [
             (FaultKind::Crash, Some(1), 15, 6),
-            (FaultKind::Partition, Some(4), 30, 9),
+            (FaultKind::Partition, Some(4), 30, 8),
             (FaultKind::Pause, Some(2), 45, 5)
         ]
     );

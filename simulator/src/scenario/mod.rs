@@ -10,7 +10,7 @@ mod page;
 pub mod random;
 mod rare_events;
 pub mod schedule;
-mod secrets;
+pub(crate) mod secrets;
 mod sections;
 mod setting;
 pub(crate) mod value;

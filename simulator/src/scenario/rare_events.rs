@@ -91,4 +91,6 @@ rare_events! {
     DiskPartlyFreed = disk_partly_freed => random.chance(2, 20),
     /// A stranger sends a changed copy of a member's message, without the member's key.
     NetForged = net_forged => random.chance(10, 200),
+    /// Somebody asks a host for a backup while it receives a snapshot.
+    ClientAsksForBackup = client_asks_for_backup => random.chance(2, 8),
 }

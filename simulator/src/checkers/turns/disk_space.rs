@@ -1,5 +1,5 @@
-//! Disk space: a host says when it is low on space. It pauses only VMs that fill a nearly full disk, and lets them
-//! continue only when space is no longer low.
+//! Disk space: a host says when it is low on space. It pauses the VMs that fill a nearly full disk and no others,
+//! and lets them continue only when space is no longer low.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +54,20 @@ impl Rule for DiskSpace {
         }
         if !is_below(volumes, 10) {
             self.paused.clear();
+        }
+        let acts =
+            turn.orders.iter().any(|(_, order)| matches!(order, Order::Pause { .. } | Order::Kill { .. }));
+        let fills = |run: &&Run| self.fills(turn, **run, volumes) && turn.unchanged(**run).is_some();
+        if measurements == 1
+            && !acts
+            && turn.node.lease_end().is_some()
+            && let Some(run) = turn.running.iter().find(fills)
+        {
+            return turn.wrong_vm(
+                "disk-space",
+                run.vm,
+                format!("fills the disk ({volumes}), and no VM is paused"),
+            );
         }
         for (_, order) in turn.orders {
             let may_pause = |run| {

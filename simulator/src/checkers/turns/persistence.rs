@@ -41,6 +41,15 @@ impl Persistence {
         Err(Finding::new("persistence", message).nodes([node]))
     }
 
+    /// Compares the content of a copy of the disk, on which no write is in progress.
+    pub(crate) fn read_back(&self, node: NodeId, found: Option<&Stored>) -> Result<(), Finding> {
+        if self.stored.is_none() || self.stored.as_ref() == found {
+            return Ok(());
+        }
+        Err(Finding::new("persistence", format!("host {} could not read back what it has written", node.0))
+            .nodes([node]))
+    }
+
     pub(crate) fn has_joined(&self) -> bool {
         self.stored
             .as_ref()
@@ -94,6 +103,9 @@ impl Persistence {
             }
         }
         if let Some(part) = &batch.snapshot_part {
+            if part.offset != 0 && part.offset != self.parts.len() as u64 {
+                return Err("wrote a part of a snapshot that does not follow those on its disk");
+            }
             self.parts.truncate(part.offset as usize);
             self.parts.extend_from_slice(&part.data);
         }
@@ -107,7 +119,8 @@ fn progress(stored: &Stored) -> [u64; 3] {
     [stored.hard_state.term, snapshot, stored.agent.assignments_revision.0]
 }
 
-fn apply(stored: &mut Stored, batch: &WriteBatch) {
+/// The effect of a write.
+pub(crate) fn apply(stored: &mut Stored, batch: &WriteBatch) {
     if let Some(snapshot) = &batch.snapshot {
         stored.entries.retain(|entry| entry.index > snapshot.index && !batch.snapshot_resets_log);
         stored.snapshot = Some(snapshot.clone());

@@ -95,6 +95,9 @@ impl Open {
         if turn.now.since(self.since) > config.limits.forward_timeout {
             return Some("lets a forwarded request wait beyond its timeout");
         }
+        if turn.sleeps_past(self.since + config.limits.forward_timeout) {
+            return Some("sleeps beyond the timeout of a forwarded request");
+        }
         let is_replaced = self.leader.zip(leader).is_some_and(|(old, new)| old != new);
         is_replaced.then_some("lets a request wait for a leader that was replaced")
     }

@@ -72,6 +72,13 @@ impl Rule for Restarts {
                 return turn.wrong_vm("policies", run.vm, late(&followed).unwrap_or_default());
             }
         }
+        for (run, Followed { step, since, pause: (min, max) }) in &self.runs {
+            let oversleeps =
+                *step == Step::Failed && turn.now < *since + *min && turn.sleeps_past(*since + *max);
+            if oversleeps && turn.unchanged(*run).is_some_and(|vm| vm.spec.restart == RestartPolicy::Always) {
+                return turn.wrong_vm("timing", run.vm, "has failed, and its agent sleeps beyond the pause");
+            }
+        }
         Ok(())
     }
 }

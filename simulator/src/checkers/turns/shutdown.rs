@@ -28,6 +28,9 @@ impl Rule for Shutdown {
         match (waits, turn.events.contains(&Event::ReadyToShutDown)) {
             (true, true) => turn.wrong("timing", "shut down before it had transferred leadership"),
             (false, false) => turn.wrong("timing", "does not shut down, although it has nothing to wait for"),
+            (true, false) if turn.sleeps_past(asked + TRANSFER_MAX) => {
+                turn.wrong("timing", "sleeps beyond its shutdown")
+            }
             _ => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! Work: a process sleeps when it has nothing to do, writes a snapshot only for a reason, and sends it in chunks.
 
-use blixard_node::config::NodeConfig;
+use blixard_node::config::{NodeConfig, RaftConfig};
 use blixard_node::effects::Event;
 use blixard_node::input::Input;
 use blixard_node::message::Body;
@@ -26,6 +26,8 @@ pub(super) struct Work {
     /// Backups and membership changes. Each may need a snapshot.
     occasions: u64,
     snapshots: u64,
+    /// The first index of the log after the last turn.
+    first: Option<u64>,
 }
 
 impl Work {
@@ -33,6 +35,15 @@ impl Work {
         let mut work = Self::default();
         work.count(&stored.entries);
         work
+    }
+
+    fn has_dropped_too_many(&mut self, turn: &Turn<'_>, raft: &RaftConfig) -> bool {
+        let first = turn.node.consensus().first_index;
+        let has_dropped = self.first.replace(first).is_some_and(|before| before < first);
+        let is_restored = turn.events.iter().any(|event| matches!(event, Event::Restored { .. }));
+        let is_near = |event: &Event| matches!(event, Event::Compacted { revision } if revision.0 + 1 < first + raft.keep_entries);
+        let newest = turn.events.iter().rfind(|event| matches!(event, Event::Compacted { .. }));
+        has_dropped && !is_restored && self.bytes < raft.keep_bytes && newest.is_some_and(is_near)
     }
 
     fn count(&mut self, entries: &[LogEntry]) {
@@ -51,7 +62,7 @@ impl Rule for Work {
 
     fn turn(&mut self, turn: &Turn<'_>, NodeConfig { raft, .. }: &NodeConfig) -> Result<(), Finding> {
         let is_idle = !std::mem::take(&mut self.has_input) && turn.written.is_none();
-        let spins = is_idle && turn.node.deadline().is_some_and(|deadline| deadline <= turn.now);
+        let spins = is_idle && turn.wakes_at.is_some_and(|deadline| deadline <= turn.now);
         self.spins = if spins { self.spins + 1 } else { 0 };
         if self.spins > SPINS_MAX {
             return turn.wrong("work", "runs one turn after another, and has nothing to do");
@@ -66,6 +77,9 @@ impl Rule for Work {
         if self.snapshots > due + self.occasions {
             return turn
                 .wrong("work", format!("wrote {} snapshots for {} entries", self.snapshots, self.entries));
+        }
+        if self.has_dropped_too_many(turn, raft) {
+            return turn.wrong("work", "keeps too few entries for slow followers");
         }
         let is_large =
             |body: &Body| matches!(body, Body::SnapshotChunk(chunk) if chunk.data.len() > raft.chunk_bytes);

@@ -61,6 +61,8 @@ pub struct Found {
     pub scenario: Scenario,
     /// The report of the run.
     pub report: Report,
+    /// The name of the mutation, or of another source.
+    pub origin: String,
 }
 
 impl Search {
@@ -152,7 +154,11 @@ impl Search {
                         trace: format!("{:016x}", report.trace_hash),
                         ..Expect::default()
                     };
-                    return Some(Found { scenario: Scenario { expect, ..parsed(&scenario) }, report });
+                    return Some(Found {
+                        scenario: Scenario { expect, ..parsed(&scenario) },
+                        report,
+                        origin,
+                    });
                 }
                 let counts = self.origins.entry(origin).or_default();
                 counts.runs += 1;
@@ -167,7 +173,7 @@ impl Search {
             let mut rng = Rng::new(self.seed, self.runs + self.next.len() as u64);
             let fresh = random::draw(rng.u64());
             // Fresh scenarios bring what no mutation of the corpus leads to.
-            let parent = if rng.ratio(1, 3) { None } else { self.corpus.draw(&mut rng) };
+            let parent = if rng.ratio(1, 2) { None } else { self.corpus.draw(&mut rng) };
             let mutated = parent.map(|(_, parent)| random::mutate(parsed(parent), &fresh, &mut rng));
             let (origin, scenario) = mutated.unwrap_or(("random", fresh));
             self.plan(parent.map(|(family, _)| family), origin, &scenario, &mut rng);

@@ -21,7 +21,7 @@ use super::{Fact, HypervisorFaults, Order, Truth};
 use crate::engine::clock::SimClock;
 use crate::engine::rare_events::RareEvents;
 use crate::faulty_backend::FaultyBackend;
-use crate::scenario::secrets_of;
+use crate::scenario::secrets;
 use crate::scenario::{RareEvent, Spread};
 use building::Building;
 use ends::{End, Ends, not_running};
@@ -358,7 +358,7 @@ impl SimHypervisor {
                 match self.refusal(now, run, &spec, artifact.as_deref(), deadline) {
                     Some(error) => self.answer(now, call, Err(error)),
                     None => {
-                        if !spec.secrets.is_empty() && spec.secrets != secrets_of(&name) {
+                        if !secrets::are_right(&name, &spec) {
                             self.record(now, Fact::WrongSecrets { run });
                         }
                         self.start(now, call, (run, name), spec.resources, deadline);

@@ -1,0 +1,58 @@
+//! The key for secrets, while voters replace each other: who can really open what.
+
+use blixard_node::command::{Action, Command};
+use blixard_node::config::Settings;
+use blixard_node::ids::{NodeId, Revision};
+use blixard_node::rng::Rng;
+use blixard_node::secrets::{OpenKeyring, PrivateKey, Reader, Secrets};
+use blixard_node::spec::VmName;
+use blixard_node::state::State;
+use blixard_node::time::WallMs;
+
+use super::{CLUSTER, MEMBERS, Verdict, rules};
+
+pub(super) fn rehearse(rng: &mut Rng) -> Verdict {
+    let (own, me) = (PrivateKey([1; 32]), MEMBERS[0]);
+    let [name, other] = ["one", "two"].map(|name| VmName::new(name).expect("a name"));
+    let plain = Secrets::Open([("password".into(), b"secret".to_vec().into())].into());
+    let (mut state, mut sealed) = (State::new(CLUSTER, Settings::default(), Revision(1)), Vec::new());
+    let mut removed: Option<OpenKeyring> = None;
+    // In each round, another voter replaces the one before.
+    for round in 2..rng.between(4, 6) {
+        let (key, node) = (PrivateKey([round as u8; 32]), NodeId(round));
+        let readers = [Reader { node: me, key: own.public() }, Reader { node, key: key.public() }];
+        let change = state.keyring.next_change(
+            (me, &own),
+            &readers,
+            |member| [me, node].contains(&member),
+            (1, 10 * round),
+        );
+        let action = Action::ChangeKeyring(change.ok_or("keeps a key that a removed host knows")?);
+        let command = Command { at: WallMs(0), by: None, action };
+        (0..2).for_each(|again| drop(state.apply(Revision(2 * round + again), &command)));
+        let ring = state.keyring.open(node, &key).ok_or("gives a voter no key")?;
+        let [new, next] = [1, 2].map(|count| ring.seal(&name, &plain, (1, 10 * round + count)));
+        let (new, is_repeated) = (new.clone().ok_or("cannot seal")?, new == next);
+        // A removed host need not believe the number of the key.
+        let mut renumbered = new.clone();
+        if let Secrets::Sealed { key, .. } = &mut renumbered {
+            *key -= 1;
+        }
+        sealed.push(new.clone());
+        rules(&[
+            (is_repeated, "seals two secrets with the same nonce"),
+            (state.keyring.copies.len() != 2, "has wrong copies of the key"),
+            (ring.unseal(&other, &new).is_some(), "opens the secrets of one VM for another"),
+            (
+                removed.is_some_and(|old| old.unseal(&name, &renumbered).is_some()),
+                "seals with a key of a removed host",
+            ),
+            (
+                sealed.iter().any(|old| ring.unseal(&name, old).as_ref() != Some(&plain)),
+                "loses earlier secrets",
+            ),
+        ])?;
+        removed = Some(ring);
+    }
+    Ok(())
+}

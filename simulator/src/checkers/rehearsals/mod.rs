@@ -1,0 +1,126 @@
+//! Rehearsals: a single node with a scripted leader and hypervisor, which may take any time.
+//!
+//! In a cluster, a healthy leader ends most odd situations within milliseconds, so a node's second line of defence is
+//! seldom needed. Each run ends with one rehearsal, which depends only on its seed.
+
+mod departure;
+mod joins;
+mod keys;
+mod leader;
+mod moves;
+mod policies;
+mod search;
+mod store;
+
+use blixard_node::Node;
+use blixard_node::codec::encode_state;
+use blixard_node::command::HostSpec;
+use blixard_node::config::NodeConfig;
+use blixard_node::effects::Effects;
+use blixard_node::ids::{ClusterId, Incarnation, NodeId};
+use blixard_node::input::Input;
+use blixard_node::key::Credentials;
+use blixard_node::member::Member;
+use blixard_node::message::{Body, Heartbeat, Message};
+use blixard_node::rng::Rng;
+use blixard_node::state::State;
+use blixard_node::stored::{AgentRecord, HardState, Identity, Membership, Snapshot, Stored};
+use blixard_node::time::{Duration, Now, Time, WallMs};
+use blixard_runtime::run_turn;
+
+use super::Finding;
+
+const CLUSTER: ClusterId = ClusterId(1);
+const WORKER: NodeId = NodeId(2);
+const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(3), NodeId(4)];
+
+/// The error continues a sentence that begins with a host.
+type Verdict = Result<(), &'static str>;
+
+pub(crate) fn run(rng: &mut Rng) -> Result<(), Finding> {
+    let (property, verdict) = match rng.below(32) {
+        0 => ("persistence", store::rehearse(rng)),
+        1 => ("timing", search::redirects(rng).and_then(|()| search::joins(rng))),
+        2 | 3 => ("secrets", keys::rehearse(rng)),
+        4..8 => ("access", joins::rehearse(rng)),
+        8..12 => ("policies", departure::rehearse(rng)),
+        12..20 => ("policies", policies::rehearse(rng)),
+        _ => ("policies", moves::rehearse(rng)),
+    };
+    verdict.map_err(|what| Finding::new(property, format!("in a rehearsal, a host {what}")))
+}
+
+fn rules(rules: &[(bool, &'static str)]) -> Verdict {
+    super::rollouts::first(rules).map_or(Ok(()), Err)
+}
+
+/// A node with its clock.
+pub(super) struct Stage {
+    pub(super) node: Node,
+    pub(super) now: Now,
+}
+
+impl Stage {
+    fn open(config: NodeConfig, stored: Stored, seed: u64, now: Time) -> Self {
+        let now = Now { boot: now, wall: WallMs(0) };
+        Self {
+            node: Node::open(config, seed, stored, now).expect("invariant: the disk of a rehearsal is valid"),
+            now,
+        }
+    }
+
+    fn worker(seed: u64, now: Time) -> Self {
+        let identity = Identity { cluster: CLUSTER, node: WORKER, incarnation: Incarnation(2) };
+        let agent = AgentRecord { members: members(), ..AgentRecord::default() };
+        Self::open(config(WORKER), Stored { identity: Some(identity), agent, ..Stored::default() }, seed, now)
+    }
+
+    /// The only voter of a cluster with this state.
+    pub(super) fn voter(config: NodeConfig, state: &State) -> Self {
+        let (node, index) = (config.id, state.revision.0);
+        let membership = Membership { voters: vec![node], ..Membership::default() };
+        let stored = Stored {
+            identity: Some(Identity {
+                cluster: state.cluster,
+                node,
+                incarnation: state.hosts[&node].incarnation,
+            }),
+            hard_state: HardState { term: 1, vote: 0, commit: index },
+            snapshot: Some(Snapshot { index, term: 1, membership, data: encode_state(state) }),
+            ..Stored::default()
+        };
+        Self::open(config, stored, 0, Time(0))
+    }
+
+    fn turn(&mut self, after: Duration, inputs: Vec<Input>) -> Effects {
+        let mut out = Effects::default();
+        self.now.boot += after;
+        run_turn(&mut self.node, self.now, inputs, &mut out);
+        self.node.check();
+        out
+    }
+}
+
+fn members() -> Vec<Member> {
+    MEMBERS.map(|node| Member::at(node, format!("host-{}:1", node.0))).into()
+}
+
+pub(super) fn config(id: NodeId) -> NodeConfig {
+    NodeConfig::new(id, HostSpec { address: format!("host-{}:1", id.0), ..HostSpec::default() }, members())
+}
+
+fn message(from: NodeId, body: Body) -> Input {
+    let message = Message { cluster: CLUSTER, from, incarnation: Incarnation(from.0), body };
+    Input::Deliver(Box::new(message), Credentials::default())
+}
+
+fn heartbeat(out: &Effects) -> Option<(NodeId, &Heartbeat)> {
+    out.sends.iter().find_map(|(to, sent)| match &sent.body {
+        Body::Heartbeat(heartbeat) => Some((*to, heartbeat)),
+        _ => None,
+    })
+}
+
+fn join(out: &Effects) -> Option<NodeId> {
+    out.sends.iter().find(|(_, sent)| matches!(sent.body, Body::Join(_))).map(|(to, _)| *to)
+}

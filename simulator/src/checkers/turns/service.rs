@@ -1,0 +1,154 @@
+//! Service: a leader asks for a confirmation as soon as a read or a heartbeat needs one. It refuses a lease only to a
+//! host that does not get its answers.
+//!
+//! While a confirmation is open, each Raft heartbeat has a context. So the messages show when none is open.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_node::config::NodeConfig;
+use blixard_node::effects::Event;
+use blixard_node::ids::{NodeId, Revision, Ticket};
+use blixard_node::input::Input;
+use blixard_node::key::Key;
+use blixard_node::message::{Body, Nonce};
+use blixard_node::request::Request;
+use blixard_node::time::{Duration, Time};
+
+use super::{Finding, Rule, Turn};
+use crate::backends::raft_types::HEARTBEAT;
+
+/// The time for which a heartbeat that is not urgent may wait for others.
+const GATHER_MAX: Duration = Duration::from_millis(150);
+
+#[derive(Debug, Default)]
+pub(super) struct Service {
+    is_confirming: bool,
+    arrived: Vec<Arrived>,
+    /// By host and process.
+    processes: BTreeMap<(NodeId, u64), Numbers>,
+    /// The process of each host that has a lease of this term, and when its next answer is due.
+    served: BTreeMap<NodeId, (u64, Option<Time>)>,
+    reads: BTreeSet<Ticket>,
+}
+
+/// A heartbeat of this turn.
+#[derive(Debug)]
+struct Arrived {
+    from: NodeId,
+    key: Option<Key>,
+    nonce: Nonce,
+    acknowledged: u64,
+    is_urgent: bool,
+    assignments: Revision,
+}
+
+/// The newest heartbeat of a process, the answer that it confirms, and the newest answer.
+#[derive(Debug, Default)]
+struct Numbers {
+    sequence: u64,
+    acknowledged: u64,
+    answered: u64,
+}
+
+impl Rule for Service {
+    fn input(&mut self, _: Time, input: &Input) {
+        match input {
+            Input::Deliver(message, credentials) => {
+                let Body::Heartbeat(heartbeat) = &message.body else { return };
+                self.arrived.push(Arrived {
+                    from: message.from,
+                    key: credentials.key,
+                    nonce: heartbeat.nonce,
+                    acknowledged: heartbeat.acknowledged,
+                    is_urgent: heartbeat.urgent,
+                    assignments: heartbeat.assignments_revision,
+                });
+            }
+            Input::Request { ticket, request, .. } if matches!(**request, Request::Read { .. }) => {
+                self.reads.insert(*ticket);
+            }
+            _ => {}
+        }
+    }
+
+    fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
+        std::mem::take(&mut self.arrived).iter().for_each(|arrived| self.receive(turn, arrived));
+        if !turn.leads_on {
+            (self.is_confirming, self.served, self.reads) = (true, BTreeMap::new(), BTreeSet::new());
+            return Ok(());
+        }
+        let has_granted = self.answers(turn)?;
+        for (ticket, _) in turn.replies {
+            self.reads.remove(ticket);
+        }
+        let is_joint = !turn.node.membership().voters_outgoing.is_empty();
+        if is_joint || turn.sent_raft(HEARTBEAT).any(|(_, context)| !context.is_empty()) {
+            self.is_confirming = true;
+        } else if has_granted || turn.sent_raft(HEARTBEAT).next().is_some() {
+            self.is_confirming = false;
+        }
+        if self.is_confirming || !turn.is_idle() {
+            return Ok(());
+        }
+        if !self.reads.is_empty() {
+            return turn.wrong("timing", "lets a read wait, and asks for no confirmation");
+        }
+        let is_late = |due: Time| due <= turn.now || turn.sleeps_past(due);
+        match self.served.iter().find(|(node, (_, due))| due.is_some_and(is_late) && turn.is_honest(**node)) {
+            Some((node, _)) => turn.wrong("timing", format!("lets a heartbeat of host {} wait", node.0)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Service {
+    fn receive(
+        &mut self,
+        turn: &Turn<'_>,
+        Arrived { from, key, nonce, acknowledged, is_urgent, assignments }: &Arrived,
+    ) {
+        let numbers = self.processes.entry((*from, nonce.process)).or_default();
+        let is_new = nonce.sequence > numbers.sequence;
+        if is_new {
+            (numbers.sequence, numbers.acknowledged) = (nonce.sequence, *acknowledged);
+        }
+        let host = turn.node.state().and_then(|state| state.hosts.get(from));
+        let has_key = host.is_some_and(|host| host.spec.key() == *key);
+        let is_behind =
+            !turn.has_applied() && host.is_some_and(|host| *assignments < host.assignments_revision);
+        let due = if *is_urgent || is_behind { turn.now } else { turn.now + GATHER_MAX };
+        match self.served.get_mut(from) {
+            Some((process, _)) if *process != nonce.process || !has_key => drop(self.served.remove(from)),
+            Some((_, waits)) if is_new => *waits = Some(waits.map_or(due, |earlier| due.min(earlier))),
+            _ => {}
+        }
+    }
+
+    /// Checks the answers to heartbeats. Returns whether one has granted a lease.
+    fn answers(&mut self, turn: &Turn<'_>) -> Result<bool, Finding> {
+        let is_available = |node: &NodeId| {
+            turn.node.state().and_then(|state| state.hosts.get(node)).is_some_and(|host| !host.lost)
+        };
+        let mut has_granted = false;
+        for (to, ack) in turn.acks() {
+            let numbers = self.processes.entry((to, ack.nonce.process)).or_default();
+            let gets_answers = numbers.answered > 0
+                && (numbers.sequence, numbers.acknowledged) == (ack.nonce.sequence, numbers.answered);
+            numbers.answered = numbers.answered.max(ack.nonce.sequence);
+            if ack.ttl > Duration::ZERO {
+                has_granted = true;
+                self.served.insert(to, (ack.nonce.process, None));
+                continue;
+            }
+            self.served.remove(&to);
+            if gets_answers && ack.level.is_none() && !turn.has_applied() && is_available(&to) {
+                turn.wrong("leases", format!("refused a lease to host {}, which gets its answers", to.0))?;
+            }
+        }
+        if turn.has_applied() {
+            let is_raised = turn.events.iter().any(|event| matches!(event, Event::LevelRaised { .. }));
+            self.served.retain(|node, _| is_available(node) && !is_raised);
+        }
+        Ok(has_granted)
+    }
+}

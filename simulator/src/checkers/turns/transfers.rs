@@ -1,0 +1,109 @@
+//! Snapshot transfers: a leader sends the next chunk at once, repeats a lost one in time, and never goes back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_node::config::NodeConfig;
+use blixard_node::ids::NodeId;
+use blixard_node::input::Input;
+use blixard_node::key::Credentials;
+use blixard_node::message::{Body, Message};
+use blixard_node::time::{Duration, Time};
+
+use super::{Finding, Rule, Turn};
+
+/// The number of tries for one chunk, after which the leader gives the transfer up.
+const TRIES_MAX: u32 = 10;
+/// The longest time between two tries.
+pub(super) const REPEAT_MAX: Duration = Duration::from_millis(550);
+
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    /// The last chunk of each transfer.
+    open: BTreeMap<NodeId, Chunk>,
+    acks: Vec<(Message, Credentials)>,
+}
+
+#[derive(Debug)]
+struct Chunk {
+    /// The index and the size of its snapshot.
+    snapshot: (u64, u64),
+    offset: u64,
+    end: u64,
+    sent: Time,
+    tries: u32,
+}
+
+impl Rule for Transfers {
+    fn input(&mut self, _: Time, input: &Input) {
+        if let Input::Deliver(message, credentials) = input
+            && matches!(message.body, Body::SnapshotAck { .. })
+        {
+            self.acks.push((Message::clone(message), *credentials));
+        }
+    }
+
+    fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
+        let (mut due, complete) = self.acknowledged(turn);
+        if !turn.leads_on {
+            self.open.clear();
+            return Ok(());
+        }
+        for sent in turn.sent {
+            let Body::SnapshotChunk(chunk) = &sent.message.body else { continue };
+            let (snapshot, offset) =
+                ((chunk.message.get_snapshot().get_metadata().index, chunk.len), chunk.offset);
+            let old = self.open.remove(&sent.to).filter(|old| old.snapshot == snapshot);
+            if old.is_none() && offset > 0 || !turn.is_honest(sent.to) {
+                continue;
+            }
+            if old.as_ref().is_some_and(|old| offset < old.offset && old.tries < TRIES_MAX) {
+                return turn.wrong("work", format!("went back in the snapshot for host {}", sent.to.0));
+            }
+            let tries = old.filter(|old| old.offset == offset).map_or(1, |old| old.tries + 1);
+            // After the last acknowledgement, the chunk is either a late repetition or begins another transfer.
+            let tries = if complete.contains(&sent.to) { TRIES_MAX } else { tries };
+            let end = offset + chunk.data.len() as u64;
+            self.open.insert(sent.to, Chunk { snapshot, offset, end, sent: turn.now, tries });
+            due.remove(&sent.to);
+        }
+        let is_late = |chunk: &Chunk| {
+            let next = chunk.sent + REPEAT_MAX;
+            chunk.tries < TRIES_MAX && (next < turn.now || turn.sleeps_past(next))
+        };
+        match self
+            .open
+            .iter()
+            .find(|(to, chunk)| turn.is_honest(**to) && (due.contains(*to) || is_late(chunk)))
+        {
+            Some((to, _)) => turn.wrong("timing", format!("lets host {} wait for the next chunk", to.0)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Transfers {
+    /// Returns the hosts that have certainly asked for the next chunk, and those whose transfers are complete.
+    fn acknowledged(&mut self, turn: &Turn<'_>) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+        let (mut due, mut complete) = (BTreeSet::new(), BTreeSet::new());
+        for (message, credentials) in self.acks.drain(..) {
+            let Message { from, body: Body::SnapshotAck { index, term, offset }, .. } = message else {
+                continue;
+            };
+            let is_meant = |open: &&Chunk| (open.snapshot.0, turn.node.consensus().term) == (index, term);
+            let Some(open) = self.open.get(&from).filter(is_meant) else { continue };
+            let is_accepted = turn.accepts(&message, &credentials);
+            if offset >= open.snapshot.1 {
+                if is_accepted {
+                    self.open.remove(&from);
+                } else {
+                    // The leader may or may not go on.
+                    self.open.entry(from).and_modify(|open| open.tries = TRIES_MAX);
+                }
+                complete.insert(from);
+            } else if offset >= open.end && open.tries < TRIES_MAX && is_accepted {
+                due.insert(from);
+            }
+        }
+        (due, complete)
+    }
+}

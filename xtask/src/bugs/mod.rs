@@ -38,6 +38,9 @@ pub(crate) struct Args {
     /// Use the guided search for all bugs, or with `--guided false` for none [default: as in the catalogue].
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     guided: Option<bool>,
+    /// Turn all bugs on at once, so that they share one search. Each find is repeated with each bug alone.
+    #[arg(long)]
+    together: bool,
     /// Largest number of seeds in each range.
     #[arg(long, default_value_t = 800)]
     seeds: u64,
@@ -105,25 +108,47 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     let shrink = Shrink { time: args.shrink_time.clone(), folder: work.join("shrunk") };
     let plan = Plan {
         from: args.from,
-        ranges: args.ranges,
         is_guided: args.guided,
         seeds: args.seeds,
         time_ms: args.time_per_bug.saturating_mul(1_000),
         shrink: args.shrink.then_some(shrink),
     };
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let bar = bar(bugs.len() as u64);
-    let trials = parallel::map(args.jobs.unwrap_or(cores), &bugs, |bug| {
-        let trial = plan.run(&simulator, bug)?;
-        bar.suspend(|| finds(&simulator, &trial).iter().for_each(|line| tell(line)));
-        bar.inc(1);
-        Ok(trial)
-    })?;
-    bar.finish_and_clear();
+    let trials = try_all(args, &plan, &simulator, &bugs)?;
     print(&if args.markdown { table::markdown(&trials) } else { table::text(&trials) });
     tell(&table::summary(&trials));
     trials.iter().flat_map(Trial::remarks).for_each(|remark| tell(&remark));
     Ok(all_noticed && trials.iter().all(|trial| trial.is_good() || trial.bug.missed))
+}
+
+/// Searches for each bug in each range of seeds, and prints the finds as they come.
+fn try_all<'a>(
+    args: &Args,
+    plan: &Plan,
+    simulator: &Simulator,
+    bugs: &[&'a Bug],
+) -> Result<Vec<Trial<'a>>, String> {
+    let jobs = args.jobs.unwrap_or(std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
+    // The simulator takes only one faulty backend.
+    let groups = bugs.chunk_by(|a, b| args.together && !a.edit.is_empty() && !b.edit.is_empty());
+    let searches: Vec<_> =
+        groups.flat_map(|group| (0..args.ranges).map(move |range| (group, range))).collect();
+    let bar = bar(searches.len() as u64);
+    let results = parallel::map(jobs, &searches, |(group, range)| {
+        let searched = plan.search(simulator, group, *range, (jobs / searches.len()).max(1))?;
+        let results: Vec<_> = group.iter().copied().zip(searched).collect();
+        bar.suspend(|| {
+            results.iter().for_each(|(bug, result)| tell_find(simulator, bug, result.found.as_ref()));
+        });
+        bar.inc(1);
+        Ok(results)
+    })?;
+    bar.finish_and_clear();
+    parallel::map(jobs, bugs, |bug| {
+        let own = results.iter().flatten().filter(|(other, _)| other.name == bug.name);
+        let trial = plan.conclude(simulator, bug, own.map(|(_, result)| result.clone()).collect())?;
+        tell_find(simulator, bug, trial.explained.as_ref().and_then(|explained| explained.find.as_ref()));
+        Ok(trial)
+    })
 }
 
 fn chosen<'a>(catalogue: &'a [Bug], names: &[String]) -> Result<Vec<&'a Bug>, String> {
@@ -136,13 +161,13 @@ fn chosen<'a>(catalogue: &'a [Bug], names: &[String]) -> Result<Vec<&'a Bug>, St
     names.iter().map(find).collect()
 }
 
-/// A line for each failure that shows a bug, with the command that repeats it.
-fn finds(simulator: &Simulator, trial: &Trial<'_>) -> Vec<String> {
-    let searched = trial.searched.iter().filter_map(|searched| searched.found.as_ref());
-    let explained = trial.explained.iter().filter_map(|explained| explained.find.as_ref());
-    let line = |Find { scenario, seed, property, message }: &Find| {
-        let again = simulator.reproduce(trial.bug, scenario, *seed);
-        format!("{}: found by seed {seed} of {scenario}: {property}: {message}\n    {again}", trial.bug.name)
-    };
-    searched.chain(explained).map(line).collect()
+/// Prints a failure that shows a bug, with the command that repeats it.
+fn tell_find(simulator: &Simulator, bug: &Bug, find: Option<&Find>) {
+    let Some(Find { scenario, seed, origin, property, message }) = find else { return };
+    let origin = origin.as_ref().map(|origin| format!(" ({origin})")).unwrap_or_default();
+    let again = simulator.reproduce(bug, scenario, *seed);
+    tell(&format!(
+        "{}: found by seed {seed} of {scenario}{origin}: {property}: {message}\n    {again}",
+        bug.name
+    ));
 }

@@ -17,7 +17,7 @@ pub(super) struct Searched {
     /// Seeds that violate properties that the catalogue does not list for the bug.
     pub(super) others: Vec<Find>,
     /// Seeds that also fail without the bug.
-    pub(super) unsound: Vec<u64>,
+    pub(super) unsound: Vec<Find>,
 }
 
 /// A seed and the property that it violates.
@@ -26,46 +26,93 @@ pub(super) struct Find {
     /// The scenario's name on the command line.
     pub(super) scenario: String,
     pub(super) seed: u64,
+    /// The mutation or other source of the run, if the search was guided.
+    pub(super) origin: Option<String>,
     pub(super) property: String,
     pub(super) message: String,
 }
 
-/// Searches for a seed of `scenario` that violates one of the properties `breaks`, and has no
-/// violation without the bug. Without a scenario, the search is guided. Without properties, all count.
+/// A bug, and the properties that show it. Without properties, all count.
+pub(super) type Sought<'a> = (&'a Bug, &'a [String]);
+
+/// The runs of a search.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Runs<'a> {
+    /// The seeds of a scenario, in their order.
+    Of(&'a str),
+    /// The guided search, on this number of threads.
+    Guided(usize),
+}
+
+/// Searches for a run for each bug that violates one of its properties, and has no violation without the bug.
+///
+/// All bugs that are not found yet are on at once, so they share the time. A failure counts for the bugs that
+/// cause it alone.
 pub(super) fn search(
     simulator: &Simulator,
-    bug: &Bug,
-    scenario: Option<&str>,
-    breaks: &[String],
-    mut seeds: Range<u64>,
+    sought: &[Sought<'_>],
+    runs: Runs<'_>,
+    seeds: &Range<u64>,
     time_ms: u64,
-) -> Result<Searched, String> {
-    let mut searched = Searched::default();
-    while !seeds.is_empty() && searched.time_ms < time_ms {
-        let time_ms = time_ms - searched.time_ms;
-        let Attempt { runs, failure, cpu_ms } = match scenario {
-            Some(scenario) => simulator.sweep(bug, scenario, &seeds, time_ms)?,
-            None => simulator.explore(bug, &seeds, time_ms)?,
+) -> Result<Vec<Searched>, String> {
+    let mut searched = vec![Searched::default(); sought.len()];
+    let state = tempfile::tempdir().map_err(|why| format!("cannot create a temporary folder: {why}"))?;
+    let (mut done, mut used_ms) = (0, 0);
+    loop {
+        let left: Vec<_> =
+            sought.iter().zip(&mut searched).filter(|(_, result)| result.found.is_none()).collect();
+        let on: Vec<&Bug> = left.iter().map(|((bug, _), _)| *bug).collect();
+        let rest = seeds.start + done..seeds.end;
+        if on.is_empty() || rest.is_empty() || used_ms >= time_ms {
+            return Ok(searched);
+        }
+        let Attempt { end, failure, cpu_ms } = match runs {
+            Runs::Of(scenario) => simulator.sweep(&on, scenario, &rest, time_ms - used_ms)?,
+            Runs::Guided(jobs) => simulator.explore(&on, seeds, (state.path(), jobs), time_ms - used_ms)?,
         };
-        searched.time_ms += cpu_ms;
-        searched.seeds += runs;
-        let Some(Run { seed, violation, file, .. }) = failure else { break };
-        seeds.start += runs;
-        let Some(Violation { property, message }) = violation else { continue };
-        let find = Find {
-            scenario: file.or(scenario.map(str::to_owned)).unwrap_or_default(),
-            seed,
-            property,
-            message,
-        };
-        if !breaks.is_empty() && !breaks.contains(&find.property) {
-            searched.others.push(find);
-        } else if !simulator.holds(&find.scenario, seed)? {
-            searched.unsound.push(seed);
-        } else {
-            searched.found = Some(find);
-            break;
+        done = end - seeds.start;
+        used_ms = if failure.is_some() { used_ms + cpu_ms } else { time_ms.max(used_ms + cpu_ms) };
+        let causes = failure.as_ref().map(|run| causes(simulator, &on, run)).transpose()?.unwrap_or_default();
+        for ((bug, breaks), result) in left {
+            (result.seeds, result.time_ms) = (done, result.time_ms + cpu_ms);
+            if let Some((_, run)) = causes.iter().find(|(cause, _)| cause.name == bug.name) {
+                result.judge(simulator, breaks, run)?;
+            }
         }
     }
-    Ok(searched)
+}
+
+/// The bugs of which each alone makes a run fail, each with its failure. The run has failed with all of `on`.
+fn causes<'a>(simulator: &Simulator, on: &[&'a Bug], failed: &Run) -> Result<Vec<(&'a Bug, Run)>, String> {
+    if let [bug] = on {
+        return Ok(vec![(bug, failed.clone())]);
+    }
+    let mut found = Vec::new();
+    for half in on.chunks(on.len().div_ceil(2)) {
+        let again = simulator.sweep(half, &failed.file, &(failed.seed..failed.seed + 1), u64::MAX)?;
+        // The file of a guided run expects its violation, so a run without one also counts as failed.
+        if let Some(run) = again.failure.filter(|run| run.violation.is_some()) {
+            found.extend(causes(simulator, half, &Run { origin: failed.origin.clone(), ..run })?);
+        }
+    }
+    Ok(found)
+}
+
+impl Searched {
+    /// Adds a run that has failed with the bug.
+    fn judge(&mut self, simulator: &Simulator, breaks: &[String], run: &Run) -> Result<(), String> {
+        let Run { seed, file, origin, violation: Some(Violation { property, message }), .. } = run.clone()
+        else {
+            return Ok(());
+        };
+        let find = Find { scenario: file, seed, origin, property, message };
+        if !breaks.is_empty() && !breaks.contains(&find.property) {
+            self.others.push(find);
+        } else if simulator.holds(&find.scenario, seed)? {
+            self.found = Some(find);
+        } else {
+            self.unsound.push(find);
+        }
+        Ok(())
+    }
 }

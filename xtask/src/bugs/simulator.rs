@@ -31,16 +31,20 @@ pub(super) struct Simulator {
 pub(super) struct Run {
     pub(super) seed: u64,
     #[serde(default)]
-    failed: bool,
-    /// The scenario file that the guided search has written.
-    pub(super) file: Option<String>,
+    pub(super) failed: bool,
+    /// The scenario's name on the command line.
+    #[serde(default)]
+    pub(super) file: String,
+    /// The mutation or other source of the run, if the search was guided.
+    pub(super) origin: Option<String>,
     pub(super) violation: Option<Violation>,
 }
 
 /// The runs up to the first failure.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    pub(super) runs: u64,
+    /// The first seed that is left.
+    pub(super) end: u64,
     pub(super) failure: Option<Run>,
     pub(super) cpu_ms: u64,
 }
@@ -106,32 +110,46 @@ impl Simulator {
     /// Runs seeds in their order up to the first that fails, and begins none after `time_ms` of CPU time.
     pub(super) fn sweep(
         &self,
-        bug: &Bug,
+        bugs: &[&Bug],
         scenario: &str,
         seeds: &Range<u64>,
         time_ms: u64,
     ) -> Result<Attempt, String> {
-        let seeds = format!("{}..{}", seeds.start, seeds.end);
-        let arguments = ["sweep", "--scenario", scenario, "--seeds", &seeds];
+        let range = format!("{}..{}", seeds.start, seeds.end);
+        let arguments = ["sweep", "--scenario", scenario, "--seeds", &range];
         let more = ["--max-failures", "1", "--jobs", "1", "--no-history", "--json"];
-        let (output, cpu_ms) = self.run_for(time_ms, Some(bug), &[&arguments[..], &more].concat())?;
+        let (output, cpu_ms) = self.run_for(time_ms, bugs, &[&arguments[..], &more].concat())?;
         let runs: Vec<Run> = lines(&output, "run")?;
-        Ok(Attempt { runs: runs.len() as u64, failure: runs.into_iter().find(|run| run.failed), cpu_ms })
+        let end = seeds.start + runs.len() as u64;
+        let failure = runs
+            .into_iter()
+            .find(|run| run.failed || run.violation.is_some())
+            .map(|run| Run { file: scenario.into(), ..run });
+        Ok(Attempt { end, failure, cpu_ms })
     }
 
-    /// The same for a guided search with the first of `seeds`, and as many runs as there are seeds.
-    pub(super) fn explore(&self, bug: &Bug, seeds: &Range<u64>, time_ms: u64) -> Result<Attempt, String> {
+    /// The same for a guided search with the first of `seeds`, and as many runs as there are seeds. It continues
+    /// the search whose state is in the folder `state`.
+    pub(super) fn explore(
+        &self,
+        bugs: &[&Bug],
+        seeds: &Range<u64>,
+        (state, jobs): (&Path, usize),
+        time_ms: u64,
+    ) -> Result<Attempt, String> {
         #[derive(Deserialize)]
         struct Summary {
             runs: u64,
         }
         let (seed, runs) = (seeds.start.to_string(), (seeds.end - seeds.start).to_string());
-        let folder = self.tree.with_file_name("explored").join(&bug.name).display().to_string();
-        let arguments = ["explore", "--seed", &seed, "--runs", &runs];
-        let more = ["--artifacts", &folder, "--jobs", "1", "--json"];
-        let (output, cpu_ms) = self.run_for(time_ms, Some(bug), &[&arguments[..], &more].concat())?;
-        let runs = lines(&output, "summary")?.iter().map(|summary: &Summary| summary.runs).sum();
-        Ok(Attempt { runs, failure: lines(&output, "failure")?.pop(), cpu_ms })
+        let name = bugs.first().map_or("", |bug| &bug.name);
+        let folder = self.tree.with_file_name("explored").join(name).display().to_string();
+        let state = state.join("state.json").display().to_string();
+        let arguments = ["explore", "--seed", &seed, "--runs", &runs, "--state", &state];
+        let more = ["--artifacts", &folder, "--jobs", &jobs.to_string(), "--json"];
+        let (output, cpu_ms) = self.run_for(time_ms, bugs, &[&arguments[..], &more].concat())?;
+        let runs: u64 = lines(&output, "summary")?.iter().map(|summary: &Summary| summary.runs).sum();
+        Ok(Attempt { end: seeds.start + runs, failure: lines(&output, "failure")?.pop(), cpu_ms })
     }
 
     /// Whether a seed holds without any bug.
@@ -186,19 +204,17 @@ impl Simulator {
     }
 
     fn run(&self, bug: Option<&Bug>, arguments: &[&str]) -> Result<Output, String> {
-        Ok(self.run_for(u64::MAX, bug, arguments)?.0)
+        Ok(self.run_for(u64::MAX, bug.as_slice(), arguments)?.0)
     }
 
-    fn run_for(&self, cpu_ms: u64, bug: Option<&Bug>, arguments: &[&str]) -> Result<(Output, u64), String> {
+    fn run_for(&self, cpu_ms: u64, bugs: &[&Bug], arguments: &[&str]) -> Result<(Output, u64), String> {
         /// The simulator needs some time before it handles signals.
         const SHORTEST_MS: u64 = 500;
         let mut command = Command::new(&self.program);
-        command.args(arguments).current_dir(&self.tree).env_remove(VARIABLE);
-        match bug {
-            Some(bug) if bug.edit.is_empty() => command.args(["--faulty-backend", &bug.name]),
-            Some(bug) => command.env(VARIABLE, &bug.name),
-            None => &mut command,
-        };
+        let (backends, edits): (Vec<&Bug>, Vec<&Bug>) = bugs.iter().partition(|bug| bug.edit.is_empty());
+        let names: Vec<&str> = edits.iter().map(|bug| bug.name.as_str()).collect();
+        command.args(arguments).current_dir(&self.tree).env(VARIABLE, names.join(","));
+        command.args(backends.iter().flat_map(|bug| ["--faulty-backend", &bug.name]));
         let (output, used_ms) = super::cpu_limit::output(&mut command, cpu_ms.max(SHORTEST_MS))
             .map_err(|why| format!("{}: {why}", self.program.display()))?;
         const USAGE: i32 = 2;

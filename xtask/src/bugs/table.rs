@@ -64,8 +64,8 @@ impl Trial<'_> {
             for Find { seed, property, message, .. } in &searched.others {
                 remarks.push(format!("seed {seed} violates another property: {property}: {message}"));
             }
-            for seed in &searched.unsound {
-                remarks.push(format!("seed {seed} also fails without the bug"));
+            for Find { seed, scenario, .. } in &searched.unsound {
+                remarks.push(format!("seed {seed} of {scenario} also fails without the bug"));
             }
         }
         remarks.into_iter().map(|remark| format!("{}: {remark}", self.bug.name)).collect()

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use super::catalogue::{Bug, Explanation};
-use super::search::{Find, Searched, search};
+use super::search::{Find, Runs, Searched, search};
 use super::simulator::{Shrunk, Simulator};
 
 /// Distance between the first seeds of two ranges.
@@ -18,8 +18,6 @@ const EXPLAINED_SEEDS: Range<u64> = 0..60;
 pub(super) struct Plan {
     /// First seed of the first range.
     pub(super) from: u64,
-    /// Number of ranges.
-    pub(super) ranges: u64,
     /// Largest number of seeds in a range.
     pub(super) seeds: u64,
     /// Time that each range may take, in milliseconds.
@@ -68,23 +66,28 @@ pub(super) struct Small {
 }
 
 impl Plan {
-    /// Searches for a bug in random scenarios. Checks its explanation and shrinks the failure, if
-    /// wanted.
-    pub(super) fn run<'a>(&self, simulator: &Simulator, bug: &'a Bug) -> Result<Trial<'a>, String> {
-        let mut searched = Vec::new();
-        for range in 0..self.ranges {
-            let first = self.from + range * APART;
-            let seeds = first..first + self.seeds;
-            let result = search(
-                simulator,
-                bug,
-                (!self.is_guided.unwrap_or(bug.guided)).then_some("swarm"),
-                &bug.breaks,
-                seeds,
-                self.time_ms,
-            )?;
-            searched.push(result);
-        }
+    /// Searches for a group of bugs in one range of seeds. A guided search uses `jobs` threads.
+    pub(super) fn search(
+        &self,
+        simulator: &Simulator,
+        bugs: &[&Bug],
+        range: u64,
+        jobs: usize,
+    ) -> Result<Vec<Searched>, String> {
+        let first = self.from + range * APART;
+        let is_guided = self.is_guided.unwrap_or(bugs.iter().any(|bug| bug.guided));
+        let runs = if is_guided { Runs::Guided(jobs) } else { Runs::Of("swarm") };
+        let sought: Vec<_> = bugs.iter().map(|bug| (*bug, &bug.breaks[..])).collect();
+        search(simulator, &sought, runs, &(first..first + self.seeds), self.time_ms)
+    }
+
+    /// Checks the explanation of a bug and shrinks its failure, if wanted.
+    pub(super) fn conclude<'a>(
+        &self,
+        simulator: &Simulator,
+        bug: &'a Bug,
+        searched: Vec<Searched>,
+    ) -> Result<Trial<'a>, String> {
         let explained = bug.explanation.as_ref().map(|expected| self.explain(simulator, bug, expected));
         let find = searched.iter().find_map(|range| range.found.as_ref());
         let small = match (&self.shrink, find) {
@@ -96,7 +99,9 @@ impl Plan {
 
     fn explain(&self, simulator: &Simulator, bug: &Bug, expected: &Explanation) -> Result<Explained, String> {
         let Explanation { scenario, breaks, words } = expected;
-        let searched = search(simulator, bug, Some(scenario), breaks, EXPLAINED_SEEDS, self.time_ms)?;
+        let searched =
+            search(simulator, &[(bug, breaks)], Runs::Of(scenario), &EXPLAINED_SEEDS, self.time_ms)?
+                .remove(0);
         let Some(find) = searched.found else {
             let (seeds, breaks) = (searched.seeds, breaks.join(" or "));
             let problem = Some(format!("none of {seeds} seeds of {scenario} violates {breaks}"));

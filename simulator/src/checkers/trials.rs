@@ -100,7 +100,10 @@ impl Trials {
                 |why| Finding::new("answers", format!("the write ({}) {why}", transitions::words(command)));
             answers::check(state, write, &expected, &answer).map_err(wrong)?;
         }
-        state.check();
+        // A panic would end the run at once, and count against the node that had the last turn.
+        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.check())).is_err() {
+            return Err(Finding::new("panic", "the state breaks an invariant of the node".into()));
+        }
         // Hosts are seldom in the state that only an operator's word gives them.
         if state.hosts.values().any(|host| host.off) { survives_snapshot(state) } else { Ok(()) }
     }

@@ -124,6 +124,8 @@ fn new_reports(state: &State, node: NodeId, reports: &[VmReport]) -> Vec<VmRepor
             && let Some(vm) = vm
             // A heartbeat of an earlier process can arrive after those of the current one.
             && report.generation >= vm.observed_generation
+            // A report of the sender about a newer generation may be in the log already.
+            && (report.generation == vm.generation || vm.receiver.is_none_or(|(to, _)| to != node))
             && let report = limited(report)
             && vm.is_changed_by(node, &report)
         {

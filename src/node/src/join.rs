@@ -22,6 +22,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// is answered.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
+/// The number of redirects in a row that the node follows. Members with old information may name each other.
+const REDIRECTS_MAX: u32 = 3;
+
 /// The progress of joining.
 #[derive(Debug)]
 pub(crate) struct Join {
@@ -45,8 +48,10 @@ pub(crate) struct Join {
     repeat_later: Duration,
     /// The leader, as the last answer named it.
     leader: Option<NodeId>,
-    /// The number of requests so far. The next one goes to the next known member.
+    /// The number of requests without a hint so far. The next one goes to the next known member.
     tries: usize,
+    /// The number of redirects since the last pause.
+    redirects: u32,
     /// Members from answers and from discovery.
     members: Vec<Member>,
 }
@@ -54,7 +59,7 @@ pub(crate) struct Join {
 checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
-        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later
+        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects
     });
 }
 
@@ -80,6 +85,7 @@ impl Join {
             repeat_later: Duration::ZERO,
             leader: None,
             tries: 0,
+            redirects: 0,
             members,
         }
     }
@@ -132,6 +138,9 @@ impl Join {
             return;
         }
         self.retry_at = ctx.now.boot + RETRY_AFTER;
+        if self.leader.is_none() {
+            self.redirects = 0;
+        }
         let me = ctx.id();
         let leader = leader.filter(|_| self.doubted && self.refused_by.is_none());
         let leader = self.leader.take().or(leader).filter(|leader| *leader != me);
@@ -150,7 +159,7 @@ impl Join {
         else {
             return;
         };
-        self.tries += 1;
+        self.tries += usize::from(leader.is_none());
         self.asked = Some(to);
         self.knows_one = known.iter().all(|node| [me, to].contains(node));
         announce(to, ctx);
@@ -215,8 +224,9 @@ impl Join {
                     // Nobody can welcome the node now.
                     self.refused_by = None;
                 }
-                self.leader = leader.filter(|leader| *leader != from);
+                self.leader = leader.filter(|leader| *leader != from && self.redirects < REDIRECTS_MAX);
                 if self.leader.is_some() {
+                    self.redirects += 1;
                     self.retry_at = ctx.now.boot;
                 }
             }
@@ -226,6 +236,8 @@ impl Join {
                     return;
                 }
                 if !self.is_member(ctx.me) {
+                    // From now on, only the leader's directory says who is a member.
+                    self.members.clear();
                     ctx.me.identity.cluster = cluster;
                     ctx.out.writes.identity = Some(ctx.me.identity);
                 }

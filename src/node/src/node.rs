@@ -165,9 +165,20 @@ impl Node {
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         match self.controller.state().filter(|_| !self.is_served_as_worker()) {
+            Some(state) if self.is_former_voter() => {
+                let mut members = self.agent.members().to_vec();
+                let is_missing = |old: &Member| self.agent.members().iter().all(|new| new.node != old.node);
+                members.extend(state.directory(&[]).into_iter().filter(is_missing));
+                members
+            }
             Some(state) => state.directory(self.controller.voters()),
             None => self.agent.members().to_vec(),
         }
+    }
+
+    /// Whether the node has a replica that no leader updates. Its addresses may be outdated.
+    fn is_former_voter(&self) -> bool {
+        self.state().is_some() && !self.membership().contains(self.id())
     }
 
     /// The revision of the agent's current assignments.
@@ -280,7 +291,7 @@ impl Node {
 
     fn settle_turn(&mut self, now: Now, out: &mut Effects) {
         self.set_clock(now, out);
-        self.fresh = false;
+        let is_first = std::mem::take(&mut self.fresh);
         let leader = self.leader();
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         self.forwards.expire(leader, ctx);
@@ -322,6 +333,9 @@ impl Node {
             // no effect, as if the process had ended before. The caller must end it.
             *out = Effects::default();
             return out.events.push(Event::BelowLevel { cluster, own: self.level() });
+        }
+        if is_first && self.is_former_voter() {
+            out.directory = Some(self.members());
         }
         self.continue_shutdown(out);
         self.controller.end_turn(&mut Context { now: self.now, me: &mut self.me, out });
@@ -523,7 +537,7 @@ impl Node {
         let (state, acknowledged) = (self.controller.state(), ctx.me.cluster_level);
         let level = state.map(|state| state.level).max(acknowledged).unwrap_or(Level::FIRST);
         if request.level() > level {
-            if state.is_none() && !self.agent.is_served(ctx.now.boot) {
+            if !self.controller.is_replica() && !self.agent.is_served(ctx.now.boot) {
                 // The node has just joined or started, and will soon know the cluster's level.
                 return ctx.answer(requester, Err(RequestError::NoLeader));
             }

@@ -88,6 +88,11 @@ impl Secrets {
         Self::Open(new.iter().map(value).collect())
     }
 
+    /// The names of the open secrets without a value. An update keeps their current ones.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &str> {
+        self.names().filter(|name| self.get(name).is_some_and(|value| value.0.is_empty()))
+    }
+
     /// The value of an open secret.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Secret> {

@@ -41,7 +41,9 @@ impl Agent {
         if !members.is_empty() {
             // The network may have got another directory since, from an old replica or from a redirect.
             ctx.out.directory = Some(members.clone());
-            self.unconfirmed.clear();
+            if !std::mem::take(&mut self.unconfirmed).is_empty() {
+                self.write_record(ctx);
+            }
             self.set_members(members, ctx);
         }
     }

@@ -74,7 +74,7 @@ impl Decision {
 /// If a kill takes too long, the others do not wait any more.
 fn takes_place(local: &LocalVm, now: Time) -> bool {
     match local.state {
-        VmState::Running(run) => !local.is_assigned(run),
+        VmState::Running(run) | VmState::Starting(run, _) => !local.is_assigned(run),
         VmState::Stopping(run, _) | VmState::Unknown(run) => {
             !local.is_assigned(run) && local.first_stop.is_none_or(|since| now.since(since) < STOP_REPEAT)
         }
@@ -381,13 +381,7 @@ impl Agent {
         match result {
             Ok(_) => {
                 local.stop_completed(run, now);
-                if std::mem::take(&mut local.start_timed_out) && local.must_run() {
-                    local.failed(&format!("the guest was not ready within {START_TIMEOUT}"), now);
-                } else if let Some(reason) = local.killed_for.take().filter(|_| local.must_run()) {
-                    local.failed(&reason, now);
-                } else if local.must_run() {
-                    ctx.hit(Probe::StartDuringStop);
-                }
+                self.count_stop(run, ctx);
             }
             Err(HypervisorError::Unsupported { .. }) => {
                 ctx.hit(Probe::StopUnsupported);
@@ -398,6 +392,19 @@ impl Agent {
                 local.set_state(VmState::Unknown(run), now);
                 self.list_at = self.list_at.min(now + RETRY_AFTER);
             }
+        }
+    }
+
+    /// Counts the end of a run as a failure, if it was killed because it did not work.
+    fn count_stop(&mut self, run: Run, ctx: &mut Context<'_>) {
+        let now = ctx.now.boot;
+        let Some(local) = self.vms.get_mut(&run.vm) else { return };
+        if std::mem::take(&mut local.start_timed_out) && local.must_run() {
+            local.failed(&format!("the guest was not ready within {START_TIMEOUT}"), now);
+        } else if let Some(reason) = local.killed_for.take().filter(|_| local.must_run()) {
+            local.failed(&reason, now);
+        } else if local.must_run() {
+            ctx.hit(Probe::StartDuringStop);
         }
     }
 
@@ -447,8 +454,8 @@ impl Agent {
         let Some(local) = self.vms.get_mut(&run.vm).filter(is_current) else {
             return ctx.hit(Probe::ExitOfAnotherRun);
         };
-        // The completion of a stop follows, and confirms the end.
-        if !matches!(local.state, VmState::Stopping(..)) {
+        // The completion of a stop follows, or a list, and confirms the end.
+        if local.stopping().is_none() {
             ctx.hit(Probe::VmExited);
             if self.assignments != Assignments::Current {
                 // The restart policy comes with the next assignments.
@@ -542,8 +549,7 @@ impl Agent {
         self.cancel_op(vm);
         if let Some(local) = self.vms.get_mut(&vm) {
             local.unconfirmed = Some(view.run);
-            local.was_started |= local.counted == Some(view.run);
-            local.set_state(VmState::Running(view.run), now);
+            local.adopt(view.run, now);
         }
         self.urgent = true;
     }
@@ -560,12 +566,15 @@ impl Agent {
         self.cancel_op(vm);
         self.urgent = true;
         let Some(local) = self.vms.get_mut(&vm) else { return };
-        if !matches!(state, VmState::Stopping(..)) {
-            local.tell(VmNews::Ended("its hypervisor no longer lists it".into()), ctx);
+        if let Some(run) = local.stopping() {
+            match state {
+                // A kill follows, to be sure.
+                VmState::Unknown(_) => local.set_state(VmState::Idle, now),
+                _ => local.stop_completed(run, now),
+            }
+            return self.count_stop(run, ctx);
         }
-        match state {
-            VmState::Stopping(run, _) => local.stop_completed(run, now),
-            _ => local.exited(Exit::Crashed, "", now),
-        }
+        local.tell(VmNews::Ended("its hypervisor no longer lists it".into()), ctx);
+        local.exited(Exit::Crashed, "", now);
     }
 }

@@ -101,7 +101,7 @@ impl Agent {
         self.volumes.measured(disks.kept, is_in_use);
         if disks.volumes.is_nearly_full() {
             self.pause_fastest(disks.volumes, ctx);
-        } else if !disks.volumes.is_low() {
+        } else {
             self.resume_paused(ctx);
         }
     }
@@ -138,6 +138,10 @@ impl Agent {
             self.vms.iter().filter(|(_, local)| is_paused(local)).map(|(vm, _)| *vm).collect();
         for vm in paused {
             if self.vms[&vm].stays_paused {
+                continue;
+            }
+            // An earlier pause may have had another reason, such as a move.
+            if self.space.are_volumes_low && self.vms[&vm].paused.as_deref() != Some(EARLIER_PAUSE) {
                 continue;
             }
             // An old copy of a VM that has moved is about to be killed.

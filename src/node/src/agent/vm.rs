@@ -310,6 +310,26 @@ impl LocalVm {
         self.set_state(VmState::Running(run), now);
     }
 
+    /// A list shows that `run` is alive. It may be the only news of a start.
+    pub(super) fn adopt(&mut self, run: Run, now: Time) {
+        let is_awaited =
+            matches!(self.state, VmState::Starting(own, _) | VmState::Unknown(own) if own == run);
+        if is_awaited && self.first_stop.is_none() && !self.receives() {
+            return self.start_completed(run, now);
+        }
+        self.was_started |= self.counted == Some(run);
+        self.set_state(VmState::Running(run), now);
+    }
+
+    /// The run that the agent has tried to end, and whose end is not confirmed. That end is no exit.
+    pub(super) fn stopping(&self) -> Option<Run> {
+        match self.state {
+            VmState::Stopping(run, _) => Some(run),
+            VmState::Unknown(run) => self.first_stop.and(Some(run)),
+            _ => None,
+        }
+    }
+
     pub(super) fn stop_completed(&mut self, run: Run, now: Time) {
         self.first_stop = None;
         if self.unconfirmed.is_some_and(|unconfirmed| unconfirmed.epoch <= run.epoch) {

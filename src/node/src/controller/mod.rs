@@ -185,6 +185,7 @@ impl Controller {
     /// Does what is due because time has passed.
     pub(crate) fn advance_clock(&mut self, ctx: &mut Context<'_>) {
         self.consensus.advance_clock(ctx.now.boot);
+        self.transfers.forget_abandoned(ctx.now.boot);
         for to in self.transfers.repeat_late(ctx) {
             self.consensus.report_snapshot(to, false);
         }

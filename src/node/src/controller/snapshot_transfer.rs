@@ -19,6 +19,9 @@ use crate::time::{Duration, Time};
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// The transfer is aborted after a chunk was sent this often.
 const TRIES_MAX: u32 = 10;
+/// An incomplete snapshot is dropped after this time without a chunk. It takes memory, and keeps out the
+/// snapshots of earlier terms.
+const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 /// The most bytes of a transfer that a checkpoint may copy.
 const SAVED_LEN_MAX: usize = 4 << 20;
 
@@ -47,6 +50,8 @@ struct Incoming {
     decoder: Result<StateDecoder, CodecError>,
     /// The number of bytes of `data` that were written to the disk.
     written: usize,
+    /// The time of the last chunk.
+    last_chunk: Time,
 }
 
 /// A snapshot that has arrived completely.
@@ -69,10 +74,10 @@ checkpointed! {
     message!(Transfers { 1 outgoing, 2 incoming });
     message!(Outgoing { 1 message, 2 data, 3 crc, 4 offset, 5 sent, 6 tries });
     // The next chunk decodes the state again.
-    message!(Incoming { 1 from, 2 term, 3 index, 4 len, 5 crc, 6 data as byte_vector, 7 written } => {
+    message!(Incoming { 1 from, 2 term, 3 index, 4 len, 5 crc, 6 data as byte_vector, 7 written, 8 last_chunk } => {
         let (mut received_crc, decoder) = (crc32fast::Hasher::new(), Ok(StateDecoder::default()));
         received_crc.update(&data);
-        Self { from, term, index, len, crc, data, received_crc, decoder, written }
+        Self { from, term, index, len, crc, data, received_crc, decoder, written, last_chunk }
     });
 }
 
@@ -172,9 +177,11 @@ impl Transfers {
                 received_crc: crc32fast::Hasher::new(),
                 decoder: Ok(StateDecoder::default()),
                 written: 0,
+                last_chunk: ctx.now.boot,
             });
         }
         let incoming = self.incoming.as_mut()?;
+        incoming.last_chunk = ctx.now.boot;
         if chunk.offset == incoming.data.len() as u64 {
             incoming.data.extend_from_slice(&chunk.data);
             incoming.received_crc.update(&chunk.data);
@@ -249,6 +256,10 @@ impl Transfers {
 
     pub(crate) fn forget_outdated(&mut self, term: u64, applied: u64) {
         self.incoming.take_if(|incoming| incoming.is_outdated(term, applied));
+    }
+
+    pub(crate) fn forget_abandoned(&mut self, now: Time) {
+        self.incoming.take_if(|incoming| now.since(incoming.last_chunk) >= ABANDONED_AFTER);
     }
 
     pub(crate) fn is_sending(&self) -> bool {

@@ -292,3 +292,41 @@ fn single_refusal_does_not_count_after_the_member_has_learned_of_others() {
     agent.deliver(1, refused(Some(Level(9))));
     assert!(!agent.events.contains(&below_level()), "{:?}", agent.events);
 }
+
+#[test]
+fn host_stores_named_members_once_a_leader_confirms_them() {
+    let mut agent = TestAgent::with_first_heartbeat();
+    agent.deliver(2, Body::NotLeader { leader: None, members: members(&[1, 2, 3, 4]) });
+    let merged = agent.directory.clone().unwrap();
+    assert_ne!(agent.disk.agent.members, merged);
+    let ack = HeartbeatAck { members: merged.clone(), ..agent.ack(&agent.last_heartbeat()) };
+    assert_eq!(agent.acknowledge(1, ack).disk.agent.members, merged);
+}
+
+#[test]
+fn joining_node_follows_only_three_redirects_at_once() {
+    let mut agent = TestAgent::joining(&[1, 2, 3]);
+    agent.run(INSTANT);
+    for asked in [1, 2, 1, 2] {
+        agent.redirect(asked, Some(3 - asked));
+    }
+    assert_eq!(agent.join_targets(), [1, 2, 1, 2]);
+}
+
+/// The others may still take a host for the leader after its restart.
+#[test]
+fn node_that_is_named_as_the_leader_asks_only_three_more_members_at_once() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT);
+    for _ in 0..10 {
+        agent.redirect(1, Some(HOST.0));
+    }
+    assert_eq!(agent.join_targets(), [1; 4]);
+}
+
+#[test]
+fn redirect_does_not_make_a_joining_node_skip_a_peer() {
+    let mut agent = TestAgent::joining(&[1, 2]);
+    agent.run(INSTANT).redirect(1, Some(3)).run(secs(1));
+    assert_eq!(agent.join_targets(), [1, 3, 2]);
+}

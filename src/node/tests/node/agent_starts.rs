@@ -413,3 +413,20 @@ fn start_of_an_earlier_epoch_is_not_counted() {
     agent.set_running([]).complete(Ok(Done::Stopped)).complete(prepared()).complete(Ok(Done::Started));
     assert_eq!((agent.phase(), agent.report_of(1).restarts), (Phase::Running, 0));
 }
+
+#[test]
+fn vm_waits_for_the_end_of_an_old_run_that_was_still_starting() {
+    let mut agent = TestAgent::starting();
+    agent.assign(vec![to_run(1, 1), to_run(2, 1)]).complete(with_artifact("one")).new_requests();
+    let second = Assignment { artifact: Some("one".into()), ..to_run(2, 1) };
+    agent.assign(vec![second]).expect_requests(["kill 1/1"]);
+    agent.complete(Ok(Done::Stopped)).expect_requests(["start 2/1"]);
+}
+
+#[test]
+fn start_that_only_a_list_confirms_counts_as_a_restart() {
+    let mut agent = TestAgent::running(to_run(1, 1));
+    agent.set_running([]).vm_exits(run(1, 1), Exit::Crashed, "").run(secs(2)).expect_requests(["start 1/1"]);
+    agent.set_running([running(1, 1)]).run(secs(11));
+    assert_eq!(agent.report_of(1).restarts, 1);
+}

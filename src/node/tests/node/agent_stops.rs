@@ -225,6 +225,17 @@ fn vm_that_was_not_ready_in_time_has_not_failed_if_it_is_to_stop() {
 }
 
 #[test]
+fn vm_that_was_not_ready_in_time_has_failed_if_only_a_list_confirms_its_kill() {
+    let mut agent = TestAgent::starting();
+    agent.set_running([RunView { state: RunState::Starting, ..running(1, 1) }]);
+    agent.run(secs(61)).expect_requests(["kill 1/1"]).set_running([]);
+    while agent.phase() == Phase::Stopping {
+        agent.run(millis(100));
+    }
+    agent.expect_requests([]).expect_phase(Phase::Failed);
+}
+
+#[test]
 fn deleted_vm_is_reported_stopped_after_it_is_purged() {
     let mut agent = TestAgent::running(to_run(1, 1));
     agent.assign(vec![to_purge(1, 1)]).expect_requests(["stop 1/1"]);
@@ -281,4 +292,12 @@ fn cancelled_purge_delays_nothing() {
     assert!(agent.last_heartbeat().reports.is_empty());
     let mut agent = purging();
     agent.assign(vec![to_run(1, 2)]).expect_requests(["start 1/2"]);
+}
+
+#[test]
+fn end_after_an_uncertain_kill_is_no_exit_of_the_next_run() {
+    let first = to_run_with_policy(RestartPolicy::Never);
+    let mut agent = TestAgent::running(first.clone());
+    agent.assign(vec![Assignment { run: run(1, 2), ..first }]).expect_requests(["kill 1/1"]);
+    agent.set_running([]).complete(uncertain()).run(secs(2)).expect_requests(["start 1/2"]);
 }

@@ -112,6 +112,16 @@ fn vm_that_an_earlier_process_paused_continues() {
     measure(&mut agent, ENOUGH, [0, 0, 0]).expect_requests(["resume 1/1"]);
 }
 
+#[test]
+fn vm_that_an_earlier_process_paused_continues_unless_the_disk_is_nearly_full() {
+    let mut agent = TestAgent::open();
+    agent.set_running([paused(1)]).assign(vec![to_run(1, 1)]);
+    agent.leader = Some(NodeId(1));
+    agent.run(SECOND * 3);
+    measure(&mut agent, 40, [0, 0, 0]).expect_requests([]);
+    measure(&mut agent, 60, [0, 0, 0]).expect_requests(["resume 1/1"]);
+}
+
 /// It may have been paused for a move, too.
 #[test]
 fn vm_that_an_earlier_process_paused_continues_on_a_host_that_cannot_measure_its_disks() {

@@ -1,6 +1,6 @@
 //! How the leader handles heartbeats, joining nodes, and hosts that are lost and return.
 
-use crate::leader_fixture::{Setup, TestLeader, message_from, message_from_disk, offer, report};
+use crate::leader_fixture::{SNAPSHOT, Setup, TestLeader, message_from, message_from_disk, offer, report};
 use crate::prelude::*;
 
 /// A little more than the time after which the leader marks a silent host lost.
@@ -261,4 +261,18 @@ fn leader_contacts_silent_hosts_but_not_removed_ones() {
     assert_eq!(leader.messages_to(5), ["not leader"]);
     assert_eq!(leader.messages_to(4), Vec::<&str>::new());
     assert_eq!(leader.proposals(), Vec::<String>::new());
+}
+
+#[test]
+fn new_leader_does_not_overwrite_an_announcement_in_its_log() {
+    let mut setup = Setup::new(&[1, 2, 3], 3);
+    let host = HostSpec { address: "moved:1".into(), ..offer(2) };
+    setup.log.push(Action::AddHost { node: NodeId(2), incarnation: Incarnation(2), host });
+    setup.ack_max = SNAPSHOT;
+    let mut leader = setup.elect();
+    let heartbeat = Heartbeat { is_low_on_space: true, ..leader.next_heartbeat(2) };
+    leader.turn(message_from(2, Body::Heartbeat(heartbeat)));
+    leader.resume_commits();
+    leader.run(SECOND);
+    assert_eq!(leader.state().hosts[&NodeId(2)].spec.address, "moved:1");
 }

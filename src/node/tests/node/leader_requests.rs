@@ -1,5 +1,7 @@
 //! How the leader answers clients.
 
+use blixard_node::secrets::{Secret, Secrets};
+
 use crate::leader_fixture::{LEADER, SNAPSHOT, Setup, TestLeader, message_from, report};
 use crate::prelude::*;
 
@@ -204,4 +206,39 @@ fn linearizable_read_is_answered_as_soon_as_a_quorum_confirms_the_leader() {
     leader.run(millis(600));
     leader.turn(Input::Wake);
     assert_eq!(leader.reply(leader.last_ticket()), None);
+}
+
+/// The second update would otherwise bring back the value that the first one replaces.
+#[test]
+fn update_that_keeps_a_secret_waits_for_an_uncommitted_update() {
+    let with_token = |value: &[u8]| {
+        let secrets = Secrets::Open([("token".to_owned(), Secret::from(value.to_vec()))].into());
+        VmSpec { secrets, ..spec() }
+    };
+    let apply =
+        |value| Write::ApplyVm { name: name("web"), generation: None, spec: with_token(value).into() };
+    let mut leader = Setup::new(&[1, 2, 3], 3).lead();
+    leader.write(create("web", with_token(b"old")));
+    leader.run_with_heartbeats(secs(5), &[2, 3]);
+    assert!(matches!(leader.write(create("web", with_token(b"old"))), Some(Ok(_))));
+
+    leader.stop_commits();
+    assert_eq!(leader.write(apply(b"new")), None);
+    assert_eq!(leader.write(apply(b"")), Some(Err(RequestError::NoLeader)));
+    leader.resume_commits();
+    let secrets = |leader: &TestLeader| leader.state().vms[&name("web")].spec.secrets.clone();
+    let new = secrets(&leader);
+    assert!(matches!(leader.write(apply(b"")), Some(Ok(_))));
+    assert_eq!(secrets(&leader), new);
+}
+
+#[test]
+fn update_that_keeps_a_missing_secret_is_refused() {
+    let mut setup = Setup::new(&[1, 2, 3], 3);
+    setup.vm("web", spec(), None);
+    let secrets = Secrets::Open([("token".to_owned(), Secret::default())].into());
+    let spec = VmSpec { secrets, ..spec() }.into();
+    let reply = setup.lead().write(Write::ApplyVm { name: name("web"), generation: None, spec });
+    let reason = "it has no secret \"token\" to keep: give the file with its value".into();
+    assert_eq!(reply, Some(Err(RequestError::CannotUpdate { name: name("web"), reason })));
 }

@@ -46,11 +46,16 @@ impl Leader<'_> {
         }
     }
 
-    /// Refuses a request that the caller's role does not permit. A new leader does not know yet whether an
-    /// earlier one has given the caller a higher role. A leader that is cut off does not know what its
-    /// successor has done. So a refusal waits until a quorum has confirmed the leader.
+    /// Refuses a request that the caller's role does not permit.
     fn forbid(&mut self, requester: Requester, error: RequestError, ctx: &mut Context<'_>) {
         ctx.hit(Probe::RequestForbidden);
+        self.refuse(requester, error, ctx);
+    }
+
+    /// Refuses a request because of the state. A new leader does not know yet what an earlier one has done, and a
+    /// leader that is cut off does not know what its successor has done. So a refusal waits until a quorum has
+    /// confirmed the leader.
+    fn refuse(&mut self, requester: Requester, error: RequestError, ctx: &mut Context<'_>) {
         if self.is_up_to_date() {
             self.leader_state.reads.refusals.push((requester, error));
         } else {
@@ -81,6 +86,9 @@ impl Leader<'_> {
         if let Err(reason) = write.validate() {
             return ctx.answer(requester, Err(RequestError::InvalidSpec { reason }));
         }
+        if let Some(error) = self.nothing_to_keep(write) {
+            return self.refuse(requester, error, ctx);
+        }
         let placement = self.placement_for(write);
         let Some(write) = self.with_sealed_secrets(write, ctx) else {
             // The next attempt of the client succeeds.
@@ -93,6 +101,17 @@ impl Leader<'_> {
             let max = ctx.me.config.raft.uncommitted_bytes_max;
             ctx.answer(requester, Err(RequestError::Overloaded { what, max }));
         }
+    }
+
+    /// The error for an update that keeps a secret which its VM does not have. The VM would get an empty one.
+    fn nothing_to_keep(&self, write: &Write) -> Option<RequestError> {
+        let Write::ApplyVm { name, spec: new, .. } = write else { return None };
+        let vm = self.state.vm(name).filter(|_| !self.has_proposed_spec_of(name))?;
+        let old = [vm.newest_spec(), &vm.spec].into_iter().find(|old| old.hypervisor == new.hypervisor);
+        let is_new = |secret: &&str| old.is_none_or(|old| old.secrets.names().all(|known| known != *secret));
+        let secret = new.secrets.kept().find(is_new)?;
+        let reason = format!("it has no secret {secret:?} to keep: give the file with its value");
+        Some(RequestError::CannotUpdate { name: name.clone(), reason })
     }
 
     /// The write as the log may contain it.
@@ -125,6 +144,9 @@ impl Leader<'_> {
         if !self.is_up_to_date() {
             return None;
         }
+        if self.has_proposed_spec_of(name) {
+            return None;
+        }
         // With another hypervisor, an operator could read the secrets of a VM that only admins may change.
         let known = self.state.vm(name).into_iter().flat_map(|vm| [vm.newest_spec(), &vm.spec]);
         let known = known.filter(|spec| spec.hypervisor == new.hypervisor);
@@ -136,6 +158,17 @@ impl Leader<'_> {
             Some((sealed, _)) => Some(Secrets::clone(sealed)),
             None => keyring.seal(name, &secrets, (self.leader_state.term, self.consensus.last_index())),
         }
+    }
+
+    /// Whether the log contains a spec of the VM that is not applied yet. Its secrets would be the ones to keep.
+    fn has_proposed_spec_of(&self, vm: &VmName) -> bool {
+        self.leader_state.proposals.iter().any(|proposal| match &proposal.purpose {
+            Purpose::Client(ClientWrite { write, .. }) => matches!(
+                &**write,
+                Write::CreateVm { name, .. } | Write::UpdateVm { name, .. } | Write::ApplyVm { name, .. } if name == vm
+            ),
+            Purpose::Task(_) => false,
+        })
     }
 
     /// VMs that wait with a higher priority get a host first.

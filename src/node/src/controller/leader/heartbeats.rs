@@ -62,6 +62,10 @@ impl Leader<'_> {
         if (has_level && has_space) || ctx.level() < Level::RAISED || self.is_joining(node) {
             return;
         }
+        // An entry of an earlier leader may contain a newer announcement.
+        if !self.is_up_to_date() {
+            return;
+        }
         ctx.hit_if(!has_level, Probe::AnnouncementUpdated);
         ctx.hit_if(!has_space, Probe::SpaceUpdated);
         let spec = host.spec.clone().announcing(level).low_on_space(is_low_on_space);

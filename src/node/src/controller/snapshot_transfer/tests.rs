@@ -42,6 +42,18 @@ fn snapshot_of_an_older_leader_does_not_replace_a_newer_one() {
     assert_eq!(complete(&[(5, 0), (6, 0), (5, 4), (6, 4)]), [6]);
 }
 
+#[test]
+fn abandoned_snapshot_of_a_later_term_does_not_block_others_for_ever() {
+    for (pause, is_received) in [(Duration::from_secs(29), false), (Duration::from_secs(30), true)] {
+        let (mut transfers, mut me, mut out) = (Transfers::default(), me(), Effects::default());
+        let ctx = &mut Context { now: Now { boot: Time(7), wall: WallMs(0) }, me: &mut me, out: &mut out };
+        transfers.receive(NodeId(3), chunk(99, 0), ctx);
+        transfers.forget_abandoned(Time(7) + pause);
+        transfers.receive(NodeId(2), chunk(5, 0), ctx);
+        assert_eq!(transfers.receive(NodeId(2), chunk(5, 4), ctx).is_some(), is_received);
+    }
+}
+
 const TO: NodeId = NodeId(2);
 
 /// A leader that sends snapshots in chunks of four bytes.

@@ -22,7 +22,8 @@ use blixard_node::spec::{Resources, VmName, VmSpec};
 use blixard_node::stored::{Identity, Stored};
 use blixard_node::time::{Duration, Now, Time, WallMs};
 use blixard_node::{Node, bootstrap};
-use blixard_sim::cluster::damaged_messages::{DamagedMessages, without_lies};
+use blixard_sim::backends::damage::without_lies;
+use blixard_sim::cluster::damaged_messages::DamagedMessages;
 
 /// Damaged messages in a default run.
 const MESSAGES: u64 = 20_000;

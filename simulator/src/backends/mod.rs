@@ -1,5 +1,6 @@
 //! Simulated backends of the node, with their faults.
 
+pub mod damage;
 pub mod disk;
 pub mod hypervisor;
 pub mod network;

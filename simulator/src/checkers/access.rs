@@ -150,9 +150,9 @@ impl Access {
             ));
         }
         let newest = state.changes.iter().next_back().filter(|change| change.revision == revision);
-        if changed && state.level >= Level::PEOPLE && newest.is_none_or(|change| change.by != author) {
+        if newest.map_or(changed && state.level >= Level::PEOPLE, |change| change.by != author) {
             return error(format!(
-                "entry {} changed a VM for {author:?}, but the record says {newest:?}",
+                "entry {} made a change for {author:?}, but the record says {newest:?}",
                 revision.0
             ));
         }

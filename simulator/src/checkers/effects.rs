@@ -15,7 +15,7 @@ use blixard_node::spec::{Phase, Wanted};
 use blixard_node::state::sessions::Answer;
 use blixard_node::state::{State, Vm};
 
-use super::model::{home, host_of, hosts_of, is_lost, is_pinned, should_run, writes};
+use super::model::{home, host_of, hosts_of, is_lost, is_pinned, keepers, should_run, writes};
 use super::rollouts::first;
 use super::{Finding, transitions};
 use crate::workload::write_of;
@@ -103,6 +103,8 @@ impl Entry<'_> {
             .map_or(old.generation, |(first, _)| first);
         let has_exited =
             old.phase == Phase::Exited && old.observed_generation == old.generation && old.moves_to.is_none();
+        let is_bound = old.volumes_on.is_none() && !matches!(write, Some(Write::ChooseVolumes { .. }));
+        let lacks_volumes = |node| is_bound && !keepers(state, new).contains(&node);
         let must_end = has_exited && matches!(action, Action::RaiseLevel { .. }) && state.level >= Level(3);
         first(&[
             (
@@ -113,6 +115,7 @@ impl Entry<'_> {
             (must_move && new.receiver.is_none(), "does not begin to move"),
             (gives_up && !self.breaks_move(old, new), "gives up its move without a reason"),
             (must_leave, "stays on its old host"),
+            (new.volumes_on.is_some_and(lacks_volumes), "is bound to a host that has no volumes of it"),
             (
                 new.adjusted != if adjusts { Some((since, new.generation)) } else { old.adjusted },
                 "gets a wrong last start",

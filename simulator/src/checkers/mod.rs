@@ -426,7 +426,7 @@ impl Checkers {
                     self.replay.has_gaps() || self.is_restored,
                     self.replay.has_volumes(),
                 ),
-                self.artifacts.take(truth, self.replay.unseen() > 0 || self.is_restored),
+                self.artifacts.take(truth, self.replay.has_gaps() || self.is_restored),
                 self.ends.take(truth),
                 self.fences.take(truth),
                 self.capacity.take(truth),
@@ -520,7 +520,7 @@ impl Checkers {
     /// The end of the run: the cluster has converged, and the histories of all clients are complete.
     ///
     /// # Errors
-    /// The search could not decide within its memory limit whether the histories are linearizable.
+    /// The search could not decide within its limits whether the histories are linearizable.
     pub fn finish<N: NodeView>(&mut self, at: Time, core: &[&N]) -> Result<(), String> {
         let leader = convergence::leader_of(core);
         for node in core.iter().filter(|node| leader.is_some_and(|leader| leader.replicates_to(node.id()))) {

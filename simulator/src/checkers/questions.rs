@@ -32,6 +32,7 @@ pub(super) fn ask(mut state: State, vm: &Vm, rng: &mut Rng) -> Result<(), Findin
             vm.assigned.is_none() && chosen() != decisions::best(&Room::of(&state), vm),
             "would get a wrong host",
         ),
+        (!places_twin(&state, vm, rng), "has a neighbour in its group that would get a wrong host"),
         (!makes_room(&state, vm, rng), "is in a cluster that makes room without need, or none"),
         (!is_shown(&state, &vm.name), "is shown wrongly"),
     ]);
@@ -53,13 +54,32 @@ fn rare_entries(state: &State, vm: &Vm, rng: &mut Rng) -> Vec<Action> {
     actions
 }
 
+/// Whether another VM of the group, which keeps away from the others, would get the right host.
+fn places_twin(state: &State, like: &Vm, rng: &mut Rng) -> bool {
+    let mut spec = small_spec(like, 1);
+    spec.scheduling.labels.clone_from(&like.spec.scheduling.labels);
+    let wish = if rng.ratio(1, 2) { &mut spec.scheduling.anti_affinity } else { &mut spec.scheduling.spread };
+    *wish = "host".into();
+    let twin = new_vm(spec, like);
+    twin.spec.scheduling.labels.is_empty()
+        || state.place(&twin, &Default::default()).ok() == decisions::best(&Room::of(state), &twin)
+}
+
+fn small_spec(like: &Vm, vcpus: u32) -> VmSpec {
+    VmSpec::new(like.spec.hypervisor.clone(), Resources { vcpus, memory_mib: 1 })
+}
+
+fn new_vm(spec: VmSpec, like: &Vm) -> Vm {
+    Vm::new(VmId(u64::MAX), VmName::new("question").expect("a name"), spec.into(), like.since)
+}
+
 /// Whether the most important VM would get a whole host, unless another host makes room already.
 fn makes_room(state: &State, like: &Vm, rng: &mut Rng) -> bool {
     let sizes: Vec<u32> = state.hosts.values().map(|host| host.spec.capacity.vcpus.max(1)).collect();
     let Some(&vcpus) = rng.pick(&sizes) else { return true };
-    let mut spec = VmSpec::new(like.spec.hypervisor.clone(), Resources { vcpus, memory_mib: 1 });
+    let mut spec = small_spec(like, vcpus);
     spec.scheduling.priority = i64::MAX;
-    let vm = Vm::new(VmId(u64::MAX), VmName::new("question").expect("a name"), spec.into(), like.since);
+    let vm = new_vm(spec, like);
     let room = Room::of(state);
     let stops =
         |other: &Vm| host_of(other).is_some_and(|node| other.moves_to == Some(node) && !is_lost(state, node));

@@ -9,12 +9,14 @@ use blixard_node::error::RequestError;
 use blixard_node::ids::{NodeId, RequestId, Revision, Ticket};
 use blixard_node::recovery::{backup_head, read_backup};
 use blixard_node::request::{Consistency, Reply, Request, Response, Write};
+use blixard_node::state::State;
 use blixard_node::state::hash::hash_of;
 use blixard_node::state::sessions::Answer;
 use blixard_node::stored::Snapshot;
 
 use super::applied::StateHashes;
 use super::missing::Missing;
+use super::model::updates::next_spec;
 use super::model::{limits, writes};
 use super::replay::Replay;
 use super::{Finding, reads};
@@ -116,6 +118,11 @@ impl Requests {
             return wrong(format!("answered request {} a second time", ticket.0));
         };
         let problem = match (&open.request, reply) {
+            (Request::Write { write, .. }, Err(RequestError::CannotUpdate { .. }))
+                if may_lack_secret(write, replay.state().filter(|state| state.revision == open.since)) =>
+            {
+                None
+            }
             (Request::Write { id, write }, _) => self.wrong_answer(*id, write, reply, replay),
             (Request::Read { read, consistency }, Ok(response)) => revision_of(reply).and_then(|revision| {
                 let state = replay.state().filter(|state| state.revision == revision);
@@ -173,6 +180,18 @@ impl Requests {
             None => (answer.is_err() && replay.is_complete()).then_some("no entry has refused it"),
         }
     }
+}
+
+/// Whether an update keeps a secret that its VM may not have. `state` is the one in which it was refused, if that
+/// is known.
+fn may_lack_secret(write: &Write, state: Option<&State>) -> bool {
+    let Write::ApplyVm { name, spec, .. } = write else { return false };
+    let old = state.and_then(|state| state.vms.get(name)).map(|vm| next_spec(vm).unwrap_or(&vm.spec));
+    let old = old.filter(|old| old.hypervisor == spec.hypervisor);
+    spec.secrets.names().any(|secret| {
+        spec.secrets.get(secret).is_some_and(|value| value.0.is_empty())
+            && old.is_none_or(|old| old.secrets.names().all(|known| known != secret))
+    })
 }
 
 /// Writes a backup as a file and reads it, then once more with a flipped bit.

@@ -59,6 +59,10 @@ fn change(old: &Vm, new: &Vm, is_applied: bool) -> Option<&'static str> {
             old.rollout.is_none() && new.rollout.is_some() && !is_applied,
             "has a roll-out that nobody asked for",
         ),
+        (
+            step(old) == Some(Restarting) && becomes(Cancelled) && new.wanted == Wanted::Stopped,
+            "has lost its new spec, because it was stopped in its turn",
+        ),
         (becomes(Failed) && !has_failed(new), "counts as failed, but is not"),
         (new.health.is_some() && new.phase != Phase::Running, "has a health, but does not run"),
     ])

@@ -58,10 +58,14 @@ pub(super) fn applied(command: &Command, revision: Revision) -> Result<(), Findi
 
 #[cfg(test)]
 mod tests {
-    use blixard_node::command::Placement;
+    use blixard_node::command::{HostSpec, Placement};
+    use blixard_node::config::Settings;
     use blixard_node::hypervisor::Run;
-    use blixard_node::ids::{ClientId, Epoch, NodeId, RequestId, VmId};
+    use blixard_node::ids::{ClientId, ClusterId, Epoch, Incarnation, NodeId, RequestId, VmId};
+    use blixard_node::key::Key;
+    use blixard_node::secrets::{PrivateKey, Reader};
     use blixard_node::spec::{Resources, VmName, VmSpec};
+    use blixard_node::state::Host;
     use blixard_node::time::{Time, WallMs};
 
     use super::*;
@@ -73,6 +77,29 @@ mod tests {
         let finding =
             take(&Truth { at: Time(1), host: NodeId(2), fact: Fact::WrongSecrets { run } }).unwrap_err();
         assert_eq!(finding.message, "started on host 2 with the secrets of another VM");
+    }
+
+    #[test]
+    fn voter_needs_no_copy_only_while_it_is_lost_and_has_no_key() {
+        let (own, leader, voter) = (PrivateKey([1; 32]), NodeId(1), NodeId(2));
+        let is_missed = |key: Option<Key>, lost: bool| {
+            let mut host = Host::new(HostSpec::default().with_key(key), Incarnation(2), Revision(1));
+            host.lost = lost;
+            let first = Host::new(HostSpec::default(), Incarnation(1), Revision(1));
+            let state = State::new(ClusterId(1), Settings::default(), Revision(1));
+            let mut state = State::restore(state, [(leader, first), (voter, host)], [], []);
+            let readers = [Reader { node: leader, key: own.public() }];
+            let change = state.keyring.next_change((leader, &own), &readers, |_| true, (1, 1));
+            let action = Action::ChangeKeyring(change.expect("a first key"));
+            state.apply(Revision(2), &Command { at: WallMs(0), by: None, action });
+            missing(leader, &state, &Membership { voters: vec![leader, voter], ..Membership::default() })
+                .is_some()
+        };
+        let key = Some(Key([2; 32]));
+        assert_eq!(
+            [is_missed(None, true), is_missed(None, false), is_missed(key, true)],
+            [false, true, true]
+        );
     }
 
     #[test]

@@ -83,7 +83,9 @@ impl HostFacts {
 /// `names` are the VMs that the command may change.
 pub(super) fn before(state: &State, names: &[VmName]) -> Before {
     let seats = names.iter().filter_map(|name| state.vm(name)).flat_map(hosts_of);
-    let mut hosts: Vec<NodeId> = seats.collect();
+    // A restored cluster holds back the assignments of all hosts while it awaits some.
+    let is_waiting = state.hosts.values().any(|host| host.awaited);
+    let mut hosts: Vec<NodeId> = seats.chain(state.hosts.keys().copied().filter(|_| is_waiting)).collect();
     hosts.sort_unstable();
     hosts.dedup();
     Before {

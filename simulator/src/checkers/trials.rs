@@ -10,13 +10,14 @@ use blixard_node::access::{Caller, UserRole};
 use blixard_node::codec::{decode_state, encode_state};
 use blixard_node::command::{Action, Command, Placement, VmPlacement};
 use blixard_node::error::RequestError;
+use blixard_node::hypervisor::{Run, VmReport};
 use blixard_node::ids::{ClientId, NodeId, RequestId, Revision};
 use blixard_node::key::Key;
 use blixard_node::level::Level;
 use blixard_node::request::{Consistency, Read, Request, Write};
 use blixard_node::rng::Rng;
 use blixard_node::secrets::{Keyring, Secrets};
-use blixard_node::spec::{Isolation, VmSpec};
+use blixard_node::spec::{Isolation, Phase, VmSpec, Wanted};
 use blixard_node::state::apply::fingerprint;
 use blixard_node::state::hash::hash_of;
 use blixard_node::state::sessions::Answer;
@@ -27,7 +28,9 @@ use super::model::{home, host_of, hosts_of, is_lost, should_run, stays, writes};
 use super::{Finding, access, answers, assignments, effects, placement, questions, replay, transitions};
 
 /// The number of trials in each new situation.
-const TRIALS: usize = 4;
+const TRIALS: usize = 2;
+/// The number of steps in a trial.
+const STEPS: usize = 3;
 /// States with more VMs take too long to copy.
 const VMS_MAX: usize = 64;
 
@@ -52,21 +55,28 @@ impl Trials {
         let mut small = state.clone();
         (small.sessions, small.changes) = Default::default();
         let mut rng = Rng::new(state.hash(), 0);
-        let own: Vec<NodeId> = hosts_of(vm).chain(home(vm)).collect();
-        let all: Vec<NodeId> = state.hosts.keys().copied().collect();
-        let mut trials = vec![upgrade(state)];
-        for _ in 0..TRIALS {
-            let node = rng.pick(&own).filter(|_| rng.ratio(1, 2)).or(rng.pick(&all));
-            trials.extend(node.map(|node| draw(state, vm, *node, &mut rng)));
-        }
-        let mut run = |actions: Vec<Action>| {
-            let mut copy = small.clone();
-            actions
-                .into_iter()
-                .try_for_each(|action| self.apply(&mut copy, &Command { at: vm.since, by: None, action }))
-        };
-        let tried = trials.into_iter().filter(|actions| !actions.is_empty()).try_for_each(&mut run);
+        let tried = self.apply_all(&mut small.clone(), vm, upgrade(state));
+        let tried = tried.and_then(|()| (0..TRIALS).try_for_each(|_| self.run(small.clone(), vm, &mut rng)));
         tried.and_then(|()| questions::ask(small, vm, &mut rng)).map_err(|found| in_trial(found, state))
+    }
+
+    /// Runs a trial. Each step is drawn for the state that the step before has left.
+    fn run(&mut self, mut state: State, vm: &Vm, rng: &mut Rng) -> Result<(), Finding> {
+        for _ in 0..STEPS {
+            let Some(vm) = state.vms.get(&vm.name).cloned() else { return Ok(()) };
+            let own: Vec<NodeId> = hosts_of(&vm).chain(home(&vm)).collect();
+            let all: Vec<NodeId> = state.hosts.keys().copied().collect();
+            let Some(node) = rng.pick(&own).filter(|_| rng.ratio(1, 2)).or(rng.pick(&all)) else { break };
+            let actions = draw(&state, &vm, *node, rng);
+            self.apply_all(&mut state, &vm, actions)?;
+        }
+        stop_frees_host(state, vm)
+    }
+
+    fn apply_all(&mut self, state: &mut State, vm: &Vm, actions: Vec<Action>) -> Result<(), Finding> {
+        actions
+            .into_iter()
+            .try_for_each(|action| self.apply(state, &Command { at: vm.since, by: None, action }))
     }
 
     /// Applies a command, with all checks that need no history.
@@ -107,6 +117,22 @@ impl Trials {
         // Hosts are seldom in the state that only an operator's word gives them.
         if state.hosts.values().any(|host| host.off) { survives_snapshot(state) } else { Ok(()) }
     }
+}
+
+/// A VM that is to stop must leave its host when that host confirms the stop. Nothing else would end the wait.
+fn stop_frees_host(mut state: State, Vm { name, since, .. }: &Vm) -> Result<(), Finding> {
+    let stops = |vm: &&Arc<Vm>| vm.wanted == Wanted::Stopped || vm.moves_to.is_some();
+    let Some(vm) = state.vms.get(name).filter(stops).cloned() else { return Ok(()) };
+    let Some((node, epoch)) = vm.assigned.filter(|(node, _)| !is_lost(&state, *node)) else { return Ok(()) };
+    let (run, generation, phase) = (Run { vm: vm.id, epoch }, vm.generation, Phase::Stopped);
+    let report =
+        VmReport { run, generation, phase, reason: String::new(), restarts: 0, artifact: None, health: None };
+    let action = Action::Report { node, reports: vec![report] };
+    state.apply(Revision(state.revision.0 + 1), &Command { at: *since, by: None, action });
+    if state.vms.get(name).and_then(|vm| host_of(vm)).is_none() {
+        return Ok(());
+    }
+    Err(Finding::new("transitions", "stays on its host after its stop is confirmed".into()).vm(vm.id))
 }
 
 /// The values of secrets are not part of the hash of a write.
@@ -157,7 +183,7 @@ fn draw(state: &State, vm: &Vm, node: NodeId, rng: &mut Rng) -> Vec<Action> {
             return state
                 .hosts
                 .keys()
-                .map(|&node| client(state, node.0, Write::RemoveHost { node }, node))
+                .map(|&node| client(state, node.0 + 1, Write::RemoveHost { node }, node))
                 .collect();
         }
         5 => Write::StartVm { name, generation },
@@ -178,7 +204,7 @@ fn draw(state: &State, vm: &Vm, node: NodeId, rng: &mut Rng) -> Vec<Action> {
 }
 
 fn client(state: &State, sequence: u64, write: Write, placed_on: NodeId) -> Action {
-    let id = RequestId { client: ClientId(1), sequence, born: state.revision };
+    let id = RequestId { client: ClientId(state.revision.0), sequence, born: state.revision };
     Action::Client { id, write, placement: Placement::On(placed_on) }
 }
 

@@ -111,7 +111,12 @@ impl ExploreArgs {
                         .ok_or("it is not from this build of the simulator".to_owned());
                     return state.and_then(Search::from_json).map_err(damaged);
                 }
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(damaged(error.to_string())),
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(format!(
+                        "cannot read {}: {error}. Name another file with --state.",
+                        file.display()
+                    ));
+                }
                 Err(_) => {}
             }
         }

@@ -150,7 +150,7 @@ impl Simulation<'_, Cluster> {
                 return None;
             }
             K::Lag | K::Clog | K::Crash | K::CrashLeader | K::CrashLoop | K::CrashAll => return None,
-            K::Pause | K::DiskStall | K::Drift => return None,
+            K::Pause | K::DiskStall | K::Drift | K::Hold => return None,
         };
         Some((1 << host, None))
     }

@@ -10,11 +10,12 @@ use blixard_node::rng::Rng;
 use blixard_node::stored::Identity;
 use blixard_node::time::Duration;
 
-use super::damaged_messages::{DamagedMessages, append_after, without_lies};
+use super::damaged_messages::{DamagedMessages, append_after};
 use super::faults::Undo;
 use super::host::Presence;
 use super::process::End;
 use super::{Cluster, ClusterEvent};
+use crate::backends::damage::without_lies;
 use crate::backends::disk::Loss;
 use crate::engine::fault_schedule::FaultRng;
 use crate::engine::{self, Effect, Event, Simulation};

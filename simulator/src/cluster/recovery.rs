@@ -145,7 +145,8 @@ impl Simulation<'_, Cluster> {
     /// The end of a run without a violation so far.
     fn conclude(&mut self, core: &[usize]) -> Ending {
         self.close_histories();
-        self.fail_at_end(rehearsals::run(&mut Rng::new(self.seed, streams::REHEARSALS)));
+        let mut rng = Rng::new(self.seed, streams::REHEARSALS);
+        self.fail_at_end((0..self.scenario.run.rehearsals).try_for_each(|_| rehearsals::run(&mut rng)));
         let now = self.true_time();
         let hosts = core.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let nodes = replicas(hosts.map(|process| process.node()).collect());

@@ -204,6 +204,7 @@ fn partitions_are_traced_and_healed() {
         K::Split,
         K::Clog,
         K::Lag,
+        K::Hold,
     ];
     let mut scenario = scenario(&kinds.map(|kind| (kind, 500)));
     (scenario.cluster.voters, scenario.cluster.workers) = (3, 2);

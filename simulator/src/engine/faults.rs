@@ -14,6 +14,7 @@ use super::triggers::WaitingFaults;
 use super::{Event, Phase, Simulation, System};
 use crate::scenario::{CrashPoint, Fault, FaultKind, Scenario, Spread};
 use crate::trace::Kind;
+use crate::trace::words::MESSAGES;
 
 /// The faults of a run.
 pub(crate) struct Faults<S: System> {
@@ -36,7 +37,12 @@ pub(crate) enum Undo<S: System> {
     HealLinks(Vec<(usize, usize)>),
     RemoveDelay(Vec<(usize, usize)>, Duration),
     RestoreSpeed(usize),
-    ResumeProcess { host: usize, life: u32 },
+    /// Held messages arrive by themselves.
+    Nothing,
+    ResumeProcess {
+        host: usize,
+        life: u32,
+    },
     ResumeDisk(usize),
     System(S::Undo),
 }
@@ -130,6 +136,7 @@ impl<S: System> Simulation<'_, S> {
                 Some((partitions::mask(&[host]), Some(self.cut(partitions::links_of(host, self.present())))))
             }
             K::Lag => self.delay_links(fault, rng),
+            K::Hold => self.hold_messages(fault, lasts, &mut rng.target),
             K::Clog => {
                 let host = self.target(fault, &mut rng.target)?;
                 let by = fix(&mut fault.by, &mut rng.effect);
@@ -186,6 +193,7 @@ impl<S: System> Simulation<'_, S> {
                 links.iter().for_each(|(from, to)| self.links.remove_delay(*from, *to, by));
             }
             Undo::RestoreSpeed(host) => self.links.slow_down(host, Duration::ZERO),
+            Undo::Nothing => {}
             Undo::ResumeProcess { host, life } => {
                 let paused = &mut self.hosts[host];
                 if paused.life == life {
@@ -208,6 +216,15 @@ impl<S: System> Simulation<'_, S> {
         let by = fix(&mut fault.by, &mut rng.effect);
         links.iter().for_each(|(from, to)| self.links.add_delay(*from, *to, by));
         Some((hosts, Some(Undo::RemoveDelay(links, by))))
+    }
+
+    fn hold_messages(&mut self, fault: &mut Fault, lasts: Duration, rng: &mut Rng) -> Effect<S> {
+        if fault.messages.is_empty() {
+            fault.messages = MESSAGES.iter().filter(|_| rng.ratio(1, 8)).map(|&kind| kind.into()).collect();
+        }
+        let kinds = (0..).zip(MESSAGES).filter(|(_, kind)| fault.messages.iter().any(|held| held == *kind));
+        kinds.for_each(|(kind, _)| self.links.hold(kind, self.now.get() + lasts.0));
+        Some((partitions::mask(&self.present()), Some(Undo::Nothing)))
     }
 
     fn crash_one(&mut self, fault: &mut Fault, lasts: Duration, rng: &mut FaultRng) -> Effect<S> {

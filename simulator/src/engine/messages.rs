@@ -41,7 +41,8 @@ impl<S: System> Simulation<'_, S> {
             Fate::Cut => return self.lose(from, id, to, kind, MessageLoss::Cut),
             Fate::Arrives(_) | Fate::Twice(..) => {}
         }
-        let transfer = self.transfer(from, host, &message);
+        let transfer =
+            self.transfer(from, host, &message) + self.links.held_for(kind as usize, self.now.get());
         let message = match self.encode(from, host, message) {
             Ok(message) => message,
             Err(difference) => return self.fail("codec", difference),

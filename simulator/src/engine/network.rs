@@ -5,6 +5,7 @@ use blixard_node::time::Duration;
 
 use super::streams;
 use crate::scenario::{Chance, Network};
+use crate::trace::words::MESSAGES;
 
 /// The fate of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub struct Links {
     delays: Vec<Duration>,
     /// When each host has sent all its earlier messages, if its bandwidth is limited.
     sent_at: Vec<u64>,
+    /// The time until which each kind of message is held back.
+    held_until: [u64; MESSAGES.len()],
 }
 
 impl Links {
@@ -55,6 +58,7 @@ impl Links {
             slow: vec![Duration::ZERO; hosts],
             delays: vec![Duration::ZERO; links],
             sent_at: vec![0; hosts],
+            held_until: [0; _],
         }
     }
 
@@ -132,12 +136,24 @@ impl Links {
         *delay = Duration(delay.0.saturating_sub(by.0));
     }
 
+    /// Holds back a kind of messages on all links. `kind` is its number in traces.
+    pub fn hold(&mut self, kind: usize, until: u64) {
+        self.held_until[kind] = self.held_until[kind].max(until);
+    }
+
+    /// The time for which a message is held back.
+    #[must_use]
+    pub fn held_for(&self, kind: usize, now: u64) -> Duration {
+        Duration(self.held_until[kind].saturating_sub(now))
+    }
+
     /// From now on no message is lost, doubled or reordered. Cut links stay cut.
     pub fn heal_all(&mut self) {
         self.config.loss = Chance::NEVER;
         self.config.duplication = Chance::NEVER;
         self.config.reordering = Chance::NEVER;
         self.slow.fill(Duration::ZERO);
+        self.held_until.fill(0);
     }
 
     fn happens(&mut self, chance: Chance, link: usize) -> bool {
@@ -180,6 +196,17 @@ mod tests {
         assert_eq!(links.transfer(1, 100, now), Duration::from_millis(100));
         assert_eq!(links.transfer(0, 100, 2 * now), Duration::from_millis(100));
         assert_eq!(time_for(u64::MAX, 0), Duration::ZERO);
+    }
+
+    #[test]
+    fn only_held_kinds_wait_and_only_until_the_last_hold_ends() {
+        let mut links = Links::new(2, Network::default(), 7);
+        links.hold(3, 900);
+        links.hold(3, 500);
+        let waits = [(3, 100), (4, 100), (3, 1_000)].map(|(kind, now)| links.held_for(kind, now).0);
+        assert_eq!(waits, [800, 0, 0]);
+        links.heal_all();
+        assert_eq!(links.held_for(3, 100), Duration::ZERO);
     }
 
     #[test]

@@ -75,6 +75,7 @@ pub(super) fn words(trace: &TraceIndex<'_>, fault: &AppliedFault) -> String {
             format!("partition: {hosts}, the leader, could reach fewer than half of the voters for {lasts}")
         }
         "lag" => format!("messages from {hosts} arrived late, in order, for {lasts}"),
+        "hold" => format!("some kinds of messages were held back for {lasts}"),
         "clog" => format!("the links of {hosts} were slow for {lasts}"),
         "pause" => format!("the process of {hosts} was paused for {lasts}; its VMs kept running"),
         "suspend" => format!("{hosts} was suspended for {lasts}, with its VMs"),

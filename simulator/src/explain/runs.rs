@@ -154,9 +154,16 @@ fn add_deadline(trace: &TraceIndex<'_>, steps: &mut Steps, run: &Run, place: usi
         entry.host == run.host && matches!(entry.kind, Kind::Frozen | Kind::Thawed)
     });
     let suspended = suspension.is_some_and(|place| trace.entries[place].kind == Kind::Frozen);
-    if passed < place && run.ended.is_none_or(|ended| ended > passed) && !suspended {
+    // The VMs of a suspended host can continue only after it has resumed.
+    let resumes = |entry: &Entry| entry.host == run.host && entry.kind == Kind::Thawed;
+    let late = if suspended {
+        trace.first(passed.min(place)..place, resumes).map(|at| at + 1)
+    } else {
+        Some(passed)
+    };
+    if let Some(late) = late.filter(|late| *late < place && run.ended.is_none_or(|ended| ended > *late)) {
         let vm = trace.vm(run.vm);
-        steps.core(passed, format!("the deadline passed, but {vm} kept running on host {node}"));
+        steps.core(late, format!("the deadline passed, but {vm} kept running on host {node}"));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use blixard_node::time::Duration;
 
+use super::messages::MESSAGES;
 use super::setting::{Setting, settings};
 use super::value::{Spread, words};
 
@@ -106,6 +107,9 @@ words! {
         /// An operator changes a few running VMs with health checks: a roll-out, which may be broken, other
         /// labels, policies or ports, or a pause.
         Deploy = "deploy",
+        /// Holds back all messages of some kinds until the fault ends. With `append`, nothing is committed,
+        /// while leases and reads go on.
+        Hold = "hold",
     }
 }
 
@@ -220,6 +224,8 @@ settings! {
         /// For a partition: the hosts on one side, from 1 (the bridge first; a ring in its order).
         /// For a lag: the hosts whose messages are late. Drawn if empty.
         hosts: Vec<u64> = Vec::new(),
+        /// The kinds of messages, as traces name them. Drawn if empty.
+        messages: Vec<String> = Vec::new(),
         /// The number of its random stream. By default it follows from the position of the fault.
         /// Recorded schedules set it.
         draws: Option<u64> = None,
@@ -240,6 +246,7 @@ pub(super) fn keys_of(kind: FaultKind) -> &'static [&'static str] {
     match kind {
         K::Partition | K::OneWay | K::IsolateLeader | K::Bridge | K::Ring | K::Split => &["lasts", "hosts"],
         K::Lag => &["lasts", "among", "node", "by", "hosts"],
+        K::Hold => &["lasts", "messages"],
         K::CrashAll | K::MoveVolumes => &["lasts"],
         K::Isolate | K::Reconfigure | K::Drain | K::PowerOff => &["lasts", "among", "node"],
         K::DiskRot | K::GreedyGuests => &["lasts", "among", "node", "times"],
@@ -314,6 +321,12 @@ impl Fault {
                 return Err(("every", "the interval must be at least \"1ms\"".into()));
             }
             _ => {}
+        }
+        if let Some(unknown) = self.messages.iter().find(|kind| !MESSAGES.contains(&kind.as_str())) {
+            return Err((
+                "messages",
+                format!("unknown kind {unknown:?}: use one of {}", MESSAGES.join(", ")),
+            ));
         }
         self.settings().into_iter().find_map(Setting::outside_limits).map_or(Ok(()), Err)
     }

@@ -5,6 +5,7 @@
 mod check;
 mod fault;
 mod find;
+pub(crate) mod messages;
 mod operation;
 mod page;
 pub mod random;

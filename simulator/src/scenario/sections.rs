@@ -191,6 +191,8 @@ settings! {
         /// How long a VM may be down in the safety phase, if it should run and a host has room for
         /// it. 0 means no limit.
         downtime_max: Duration = Duration::ZERO,
+        /// The number of rehearsals at the end of a run that has recovered. Each takes a few milliseconds.
+        rehearsals: u64 [..=10_000] = 0 => 8,
     }
 }
 

@@ -9,35 +9,7 @@ pub const ENDS: &[&str] = &["killed", "by-itself", "power-lost"];
 /// Data that was lost with a process.
 pub const LOSSES: &[&str] = &["nothing", "process", "power"];
 
-/// Kinds of messages.
-pub const MESSAGES: &[&str] = &[
-    "raft",
-    "snapshot-chunk",
-    "snapshot-ack",
-    "forward",
-    "forwarded",
-    "heartbeat",
-    "heartbeat-ack",
-    "not-leader",
-    "wake-up",
-    "join",
-    "joined",
-    "refused",
-    "append",
-    "append-ok",
-    "append-refused",
-    "vote",
-    "vote-granted",
-    "vote-refused",
-    "pre-vote",
-    "pre-vote-granted",
-    "pre-vote-refused",
-    "raft-heartbeat",
-    "raft-heartbeat-ok",
-    "snapshot",
-    "timeout-now",
-    "custom",
-];
+pub use crate::scenario::messages::MESSAGES;
 
 /// Why a message was lost.
 pub const LOST: &[&str] = &["chance", "cut", "nobody", "no-address", "full"];

@@ -82,6 +82,7 @@ scenarios! {
     new_cluster = "new-cluster",
     partition = "partition",
     people = "people",
+    rehearsals = "rehearsals",
     rollouts = "rollouts",
     slow_hosts = "slow-hosts",
     strangers = "strangers",

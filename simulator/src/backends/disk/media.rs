@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use blixard_node::rng::Rng;
 
@@ -50,6 +51,8 @@ struct Space {
     allocated: u64,
     /// Space that this file had, and can have again.
     freed: u64,
+    /// No file can have more than this allocated.
+    limit: Option<u64>,
 }
 
 /// The folder of a simulated disk.
@@ -77,6 +80,8 @@ pub(super) struct Media {
     rotten: bool,
     /// Whether the next power loss keeps the last unsynced operation and loses those before it.
     backwards: bool,
+    /// The bytes that were written last before the newest sync, and since then.
+    newest: [Range<u64>; 2],
 }
 
 impl Media {
@@ -152,6 +157,16 @@ impl Media {
         self.space.is_full = is_full;
     }
 
+    pub(super) fn limit_allocation(&mut self, len: Option<u64>) {
+        self.space.limit = len;
+    }
+
+    /// A store that overrates its reserve would never complete it.
+    pub(super) fn check_reserve(&self, reported: u64) {
+        let is_possible = self.space.limit.is_none_or(|limit| reported <= limit);
+        assert!(is_possible, "invariant: a store reports no more reserve than its disk can give");
+    }
+
     /// Allocates space in advance. A fault that waits for the next operation makes it fail, but comes
     /// later: the program goes on without the space.
     pub(super) fn allocate(&mut self, len: u64) -> io::Result<()> {
@@ -159,7 +174,7 @@ impl Media {
             return Err(no_space());
         }
         let missing = len.saturating_sub(self.space.allocated);
-        if self.space.is_full && missing > self.space.freed {
+        if self.space.is_full && missing > self.space.freed || self.space.limit.is_some_and(|max| len > max) {
             return Err(no_space());
         }
         self.space.freed = self.space.freed.saturating_sub(missing);
@@ -254,6 +269,7 @@ impl Media {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a write past the end"));
         }
         self.ops.push(Op::Write { file, pages });
+        self.newest[1] = offset..offset + data.len() as u64;
         Ok(())
     }
 
@@ -271,6 +287,7 @@ impl Media {
     pub(super) fn sync(&mut self, file: usize) -> io::Result<()> {
         self.count()?;
         self.record(Op::Sync { file });
+        self.newest[0] = self.newest[1].clone();
         Ok(())
     }
 
@@ -353,6 +370,16 @@ impl Media {
             rotten: self.rotten,
             ..Self::default()
         }
+    }
+
+    pub(super) fn newest_synced(&self) -> Range<u64> {
+        self.newest[0].clone()
+    }
+
+    /// The format version in the first sector of the store's file.
+    pub(super) fn format(&self) -> Option<u8> {
+        let mut version = [0];
+        self.seen.files[self.seen.store?].read(16, &mut version).then_some(version[0])
     }
 
     /// The length of the store's file.

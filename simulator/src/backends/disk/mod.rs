@@ -14,6 +14,7 @@ mod redb_disk;
 
 use std::cell::{RefCell, RefMut};
 use std::fmt;
+use std::ops::Range;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -132,6 +133,7 @@ trait Medium: fmt::Debug {
     fn is_dead(&self) -> bool;
     fn set_lying_sync(&mut self, lying: bool);
     fn set_full(&mut self, _is_full: bool) {}
+    fn limit_allocation(&mut self, _len: Option<u64>) {}
     fn set_level(&mut self, _level: Level) {}
     fn close(&mut self) {}
     fn tear_backwards(&mut self) {}
@@ -140,6 +142,12 @@ trait Medium: fmt::Debug {
     fn ignore_checksums(&mut self) {}
     fn file_len(&self) -> u64 {
         0
+    }
+    fn newest_synced(&self) -> Range<u64> {
+        0..0
+    }
+    fn format(&self) -> Option<u8> {
+        None
     }
 }
 
@@ -314,6 +322,16 @@ impl SimDisk {
         self.0.borrow().medium.file_len()
     }
 
+    /// The bytes of the last write before this process's newest sync. Empty for the modelled disk.
+    pub(crate) fn newest_synced(&self) -> Range<u64> {
+        self.0.borrow().medium.newest_synced()
+    }
+
+    /// The format version of the store's file, if there is one.
+    pub(crate) fn format(&self) -> Option<u8> {
+        self.0.borrow().medium.format()
+    }
+
     /// Flips a chosen bit of the store's file. The modelled disk ignores this.
     pub fn flip(&self, byte: u64, bit: u8) {
         self.medium().flip(byte, bit);
@@ -329,6 +347,11 @@ impl SimDisk {
     /// modelled disk ignores this.
     pub fn set_full(&self, is_full: bool) {
         self.medium().set_full(is_full);
+    }
+
+    /// The disk is nearly full: the store can allocate only so many bytes in advance.
+    pub fn limit_allocation(&self, len: Option<u64>) {
+        self.medium().limit_allocation(len);
     }
 
     /// From now on, syncs report success but have no effect, until [`LOST_BATCHES_MAX`] later ones

@@ -1,5 +1,6 @@
 //! The production store on a simulated medium.
 
+use std::ops::Range;
 use std::task::Poll;
 
 use blixard_node::level::Level;
@@ -26,6 +27,7 @@ impl Medium for StoredInRedb {
         if self.open.is_none() {
             let journal_len = if self.without_journal { 0 } else { JOURNAL_LEN };
             let opened = RedbDisk::open(&mut SimHome { media: self.media.clone(), path, journal_len })?;
+            self.media.lock().check_reserve(opened.reserve()());
             self.open = Some(opened);
             self.media.lock().settle();
         }
@@ -109,6 +111,14 @@ impl Medium for StoredInRedb {
         self.media.lock().store_len()
     }
 
+    fn newest_synced(&self) -> Range<u64> {
+        self.media.lock().newest_synced()
+    }
+
+    fn format(&self) -> Option<u8> {
+        self.media.lock().format()
+    }
+
     fn arm(&mut self, fault: Fault) {
         self.media.lock().arm(fault.after_ops, fault.kind);
     }
@@ -123,6 +133,10 @@ impl Medium for StoredInRedb {
 
     fn set_full(&mut self, is_full: bool) {
         self.media.lock().set_full(is_full);
+    }
+
+    fn limit_allocation(&mut self, len: Option<u64>) {
+        self.media.lock().limit_allocation(len);
     }
 
     fn set_lying_sync(&mut self, lying: bool) {

@@ -138,7 +138,8 @@ impl Illegal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The most configurations remembered for one object. Each takes 32 to 288 bytes and its state, and 8
-    /// bytes for each kind of unanswered operation that took effect in it.
+    /// bytes for each kind of unanswered operation that took effect in it. The time of the search is
+    /// limited in proportion.
     pub configurations_max: usize,
 }
 

@@ -12,24 +12,28 @@ use blixard_node::time::WallMs;
 use super::{CLUSTER, MEMBERS, Verdict, rules};
 
 pub(super) fn rehearse(rng: &mut Rng) -> Verdict {
-    let (own, me) = (PrivateKey([1; 32]), MEMBERS[0]);
+    let (mut own, mut me) = (PrivateKey([1; 32]), MEMBERS[0]);
     let [name, other] = ["one", "two"].map(|name| VmName::new(name).expect("a name"));
     let plain = Secrets::Open([("password".into(), b"secret".to_vec().into())].into());
     let (mut state, mut sealed) = (State::new(CLUSTER, Settings::default(), Revision(1)), Vec::new());
     let mut removed: Option<OpenKeyring> = None;
-    // In each round, another voter replaces the one before.
-    for round in 2..rng.between(4, 6) {
+    // In each round, another voter replaces the one before. If all voters are replaced, the key is lost.
+    for round in 2..rng.between(4, 8) {
+        if rng.ratio(1, 4) {
+            (own, me) = (PrivateKey([100 + round as u8; 32]), NodeId(100 + round));
+            sealed.clear();
+        }
         let (key, node) = (PrivateKey([round as u8; 32]), NodeId(round));
         let readers = [Reader { node: me, key: own.public() }, Reader { node, key: key.public() }];
-        let change = state.keyring.next_change(
-            (me, &own),
-            &readers,
-            |member| [me, node].contains(&member),
-            (1, 10 * round),
-        );
-        let action = Action::ChangeKeyring(change.ok_or("keeps a key that a removed host knows")?);
-        let command = Command { at: WallMs(0), by: None, action };
-        (0..2).for_each(|again| drop(state.apply(Revision(2 * round + again), &command)));
+        // The new voter may come only after the old one has gone.
+        for count in rng.between(1, 2)..=2 {
+            let (readers, number) = (&readers[..count as usize], 10 * round + 4 * count);
+            let is_member = |member| [me, node].contains(&member);
+            let change = state.keyring.next_change((me, &own), readers, is_member, (1, number));
+            let action = Action::ChangeKeyring(change.ok_or("keeps a key that a removed host knows")?);
+            let command = Command { at: WallMs(0), by: None, action };
+            (0..2).for_each(|again| drop(state.apply(Revision(number + again), &command)));
+        }
         let ring = state.keyring.open(node, &key).ok_or("gives a voter no key")?;
         let [new, next] = [1, 2].map(|count| ring.seal(&name, &plain, (1, 10 * round + count)));
         let (new, is_repeated) = (new.clone().ok_or("cannot seal")?, new == next);

@@ -1,16 +1,16 @@
-//! Rehearsals: a single node with a scripted leader and hypervisor, which may take any time.
+//! Rehearsals: one or a few nodes in scripted surroundings, which may take any time.
 //!
 //! In a cluster, a healthy leader ends most odd situations within milliseconds, so a node's second line of defence is
-//! seldom needed. Each run ends with one rehearsal, which depends only on its seed.
+//! seldom needed. A rehearsal depends only on its random numbers, not on the run that it follows.
 
-mod departure;
+mod addresses;
+mod agent;
+mod damage;
 mod joins;
 mod keys;
-mod leader;
-mod moves;
-mod policies;
-mod search;
+mod member;
 mod store;
+mod voters;
 
 use blixard_node::Node;
 use blixard_node::codec::encode_state;
@@ -37,17 +37,33 @@ const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(3), NodeId(4)];
 /// The error continues a sentence that begins with a host.
 type Verdict = Result<(), &'static str>;
 
+/// The steps of a rehearsal so far, such as "the daemon restarts".
+type Story = Vec<&'static str>;
+
+/// A violation shows so many of the last steps.
+const STEPS_SHOWN: usize = 6;
+
+/// Runs a random rehearsal.
 pub(crate) fn run(rng: &mut Rng) -> Result<(), Finding> {
+    let story = &mut Story::new();
     let (property, verdict) = match rng.below(32) {
-        0 => ("persistence", store::rehearse(rng)),
-        1 => ("timing", search::redirects(rng).and_then(|()| search::joins(rng))),
-        2 | 3 => ("secrets", keys::rehearse(rng)),
-        4..8 => ("access", joins::rehearse(rng)),
-        8..12 => ("policies", departure::rehearse(rng)),
-        12..20 => ("policies", policies::rehearse(rng)),
-        _ => ("policies", moves::rehearse(rng)),
+        0 => ("secrets", keys::rehearse(rng)),
+        1 => ("addresses", addresses::rehearse(rng)),
+        2 => ("access", joins::rehearse(rng)),
+        3..6 => ("valid-messages", damage::rehearse(rng, story)),
+        6..10 => ("persistence", store::rehearse(rng, story)),
+        10..15 => ("membership", member::rehearse(rng, story)),
+        15..23 => ("policies", agent::rehearse(rng, story)),
+        _ => ("decisions", voters::rehearse(rng, story)),
     };
-    verdict.map_err(|what| Finding::new(property, format!("in a rehearsal, a host {what}")))
+    verdict.map_err(|what| Finding::new(property, words(what, story)))
+}
+
+fn words(verdict: &str, story: &[&str]) -> String {
+    match &story[story.len().saturating_sub(STEPS_SHOWN)..] {
+        [] => format!("in a rehearsal, a host {verdict}"),
+        steps => format!("in a rehearsal, a host {verdict}. The last steps were: {}", steps.join("; ")),
+    }
 }
 
 fn rules(rules: &[(bool, &'static str)]) -> Verdict {
@@ -119,8 +135,4 @@ fn heartbeat(out: &Effects) -> Option<(NodeId, &Heartbeat)> {
         Body::Heartbeat(heartbeat) => Some((*to, heartbeat)),
         _ => None,
     })
-}
-
-fn join(out: &Effects) -> Option<NodeId> {
-    out.sends.iter().find(|(_, sent)| matches!(sent.body, Body::Join(_))).map(|(to, _)| *to)
 }

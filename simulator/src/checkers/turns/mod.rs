@@ -3,6 +3,7 @@
 //! The other checkers judge results, and a cluster hides many mistakes by trying again. These rules see a step that
 //! is late, early or needless. They use the host's own clock, so they hold during every fault.
 
+mod chunks;
 mod directory;
 mod disk_space;
 mod elections;
@@ -84,7 +85,7 @@ pub(crate) struct TurnRules {
     config: NodeConfig,
     rules: [Box<dyn Rule>; 10],
     /// Rules for small steps. A violation often has a greater cause or effect, which explains it better.
-    fine_rules: [Box<dyn Rule>; 11],
+    fine_rules: [Box<dyn Rule>; 12],
     lives: lives::Lives,
     /// The term in which the node led after its last turn.
     led: Option<u64>,
@@ -108,6 +109,7 @@ impl TurnRules {
             Box::new(work::Work::new(stored)),
         ];
         let fine_rules: [Box<dyn Rule>; _] = [
+            Box::<chunks::Chunks>::default(),
             Box::<directory::Directory>::default(),
             Box::new(heartbeats::Heartbeats::new(stored, &config)),
             Box::<maintenance::Maintenance>::default(),

@@ -11,6 +11,7 @@ use blixard_node::request::{Reply, Request, Response, Write};
 use blixard_node::time::Time;
 
 use super::{Finding, Rule, Turn};
+use crate::backends::raft_types::{HEARTBEAT_RESPONSE, type_of};
 
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
@@ -18,10 +19,14 @@ pub(super) struct Refusals {
     log: Option<(u64, u64)>,
     /// The requests that have arrived since then, each with `log` at that time.
     asked: BTreeMap<Ticket, (Request, (u64, u64))>,
+    /// A follower has answered in this turn, so a confirmation may have ended.
+    has_answer: bool,
 }
 
 impl Rule for Refusals {
     fn input(&mut self, _: Time, input: &Input) {
+        self.has_answer |=
+            matches!(input, Input::Deliver(message, _) if type_of(message) == Some(HEARTBEAT_RESPONSE));
         if let (Input::Request { ticket, request, .. }, Some(log)) = (input, self.log) {
             self.asked.insert(*ticket, (Request::clone(request), log));
         }
@@ -30,8 +35,18 @@ impl Rule for Refusals {
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
         let log = turn.node.consensus();
         self.log = (log.is_leader && turn.is_up_to_date()).then_some((log.applied, log.last_index));
+        let has_answer = std::mem::take(&mut self.has_answer);
         if !turn.leads_on {
-            self.asked.clear();
+            let asked = std::mem::take(&mut self.asked);
+            let is_final = |(ticket, reply): &(Ticket, Reply)| {
+                matches!(reply, Err(RequestError::UnknownCaller | RequestError::RoleTooLow { .. }))
+                    && matches!(asked.get(ticket), Some((Request::Write { .. }, _)))
+            };
+            let is_unconfirmed = !has_answer && !turn.has_applied() && turn.replies.iter().any(is_final);
+            return turn.first_wrong(
+                "access",
+                &[(is_unconfirmed, "refused a caller by its old roles when it stepped down")],
+            );
         }
         for (ticket, reply) in turn.replies {
             if self.asked.remove(ticket).is_some_and(|(request, log)| is_wrong(turn, &request, log, reply)) {

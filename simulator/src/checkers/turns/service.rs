@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::config::NodeConfig;
 use blixard_node::effects::Event;
-use blixard_node::ids::{NodeId, Revision, Ticket};
+use blixard_node::hypervisor::Run;
+use blixard_node::ids::{Generation, NodeId, Revision, Ticket};
 use blixard_node::input::Input;
 use blixard_node::key::Key;
 use blixard_node::message::{Body, Nonce};
@@ -29,6 +30,8 @@ pub(super) struct Service {
     /// The process of each host that has a lease of this term, and when its next answer is due.
     served: BTreeMap<NodeId, (u64, Option<Time>)>,
     reads: BTreeSet<Ticket>,
+    /// The assignments that hosts have reported. Only their specs may be left out.
+    reported: BTreeSet<(Run, Generation)>,
 }
 
 /// A heartbeat of this turn.
@@ -55,6 +58,7 @@ impl Rule for Service {
         match input {
             Input::Deliver(message, credentials) => {
                 let Body::Heartbeat(heartbeat) = &message.body else { return };
+                self.reported.extend(heartbeat.reports.iter().map(|report| (report.run, report.generation)));
                 self.arrived.push(Arrived {
                     from: message.from,
                     key: credentials.key,
@@ -131,6 +135,10 @@ impl Service {
         };
         let mut has_granted = false;
         for (to, ack) in turn.acks() {
+            let mut short = ack.assignments.iter().flatten().filter(|told| told.spec.is_none());
+            if short.any(|told| !self.reported.contains(&(told.run, told.generation))) {
+                turn.wrong("leases", format!("left out a spec that host {} cannot have", to.0))?;
+            }
             let numbers = self.processes.entry((to, ack.nonce.process)).or_default();
             let gets_answers = numbers.answered > 0
                 && (numbers.sequence, numbers.acknowledged) == (ack.nonce.sequence, numbers.answered);

@@ -2,7 +2,7 @@
 
 const theme = {};
 const STYLES_OF_FAULTS = {
-  network: ["partition", "one-way", "isolate-leader", "bridge", "ring", "clog", "isolate", "split", "lag"],
+  network: ["partition", "one-way", "isolate-leader", "bridge", "ring", "clog", "isolate", "split", "lag", "hold"],
   process: ["crash", "crash-leader", "crash-loop", "crash-all", "retire", "upgrade", "pause", "suspend", "host-reboot", "host-dead"],
   disk: ["disk-error", "disk-full", "disk-stall", "disk-lost", "disk-rot", "greedy-guests"],
   clock: ["clock-jump", "drift"],

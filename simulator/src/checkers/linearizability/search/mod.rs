@@ -36,6 +36,8 @@ type Waiting<S, const N: usize> = BTreeMap<(u64, Stage), Vec<Configuration<S, N>
 
 /// The number of configurations taken from one end before the search turns to the other.
 const TURN: usize = 256;
+/// The limit of the time: so many comparisons for each configuration that may be remembered.
+const COMPARISONS_MAX: usize = 256;
 
 struct Search<'a, M: Model, const N: usize> {
     model: &'a M,
@@ -102,7 +104,7 @@ fn ceilings<M: Model>(
     ceilings
 }
 
-/// The search needs more memory than its limit.
+/// The search needs more memory or time than its limit.
 struct OutOfBounds;
 
 /// Marks of later answers rule out most configurations, but they would report a dead end before the return of
@@ -117,7 +119,9 @@ pub(super) fn run<M: Model, const N: usize>(
     let up_to = |horizon| Search::<M, N>::new(model, history, schedule, limits, horizon).run();
     first_illegal(schedule.events.len(), up_to).unwrap_or_else(|OutOfBounds| {
         let max = limits.configurations_max;
-        Verdict::Undecided { reason: format!("more than {max} configurations had to be remembered") }
+        Verdict::Undecided {
+            reason: format!("the search needs more than the memory or time for {max} configurations"),
+        }
     })
 }
 
@@ -245,12 +249,10 @@ impl<'a, M: Model, const N: usize> Search<'a, M, N> {
         let place = (event as u32, configuration.placed, configuration.state.clone());
         if self.entered.enter(place, &configuration.used) {
             self.configurations += 1;
-            if self.configurations > self.limits.configurations_max {
-                return Err(OutOfBounds);
-            }
             self.wait(event, Stage::Direct, configuration);
         }
-        Ok(false)
+        let cost = self.configurations.max(self.entered.comparisons / COMPARISONS_MAX);
+        if cost > self.limits.configurations_max { Err(OutOfBounds) } else { Ok(false) }
     }
 
     fn wait(&mut self, event: usize, stage: Stage, configuration: Configuration<M::State, N>) {

@@ -72,16 +72,21 @@ impl Used {
 /// The map is never iterated, and its hasher has no random keys.
 #[derive(Debug)]
 #[expect(clippy::disallowed_types, reason = "never iterated, and hashed without random keys")]
-pub(super) struct Entered<P>(std::collections::HashMap<P, Vec<Used>, BuildHasherDefault<StableHasher>>);
+pub(super) struct Entered<P> {
+    places: std::collections::HashMap<P, Vec<Used>, BuildHasherDefault<StableHasher>>,
+    /// The number of sets that were compared so far. A single place may collect very many.
+    pub(super) comparisons: usize,
+}
 
 impl<P: Eq + Hash> Entered<P> {
     pub(super) fn new() -> Self {
-        Self(Default::default())
+        Self { places: Default::default(), comparisons: 0 }
     }
 
     /// Records a place, unless it was entered with no more used up. The result says whether it is new.
     pub(super) fn enter(&mut self, place: P, used: &Used) -> bool {
-        let sets = self.0.entry(place).or_default();
+        let sets = self.places.entry(place).or_default();
+        self.comparisons += sets.len();
         if sets.iter().any(|smaller| smaller.is_within(used)) {
             return false;
         }
@@ -92,7 +97,7 @@ impl<P: Eq + Hash> Entered<P> {
 
     /// Whether this place has not been entered with less used up since.
     pub(super) fn is_least(&self, place: &P, used: &Used) -> bool {
-        self.0.get(place).is_some_and(|sets| sets.contains(used))
+        self.places.get(place).is_some_and(|sets| sets.contains(used))
     }
 }
 
@@ -124,5 +129,6 @@ mod tests {
         assert!(entered.enter('a', &used(&[2])));
         assert!(!entered.enter('a', &used(&[1, 2])), "the smaller one has taken its place");
         assert!(entered.enter('b', &used(&[2])));
+        assert_eq!(entered.comparisons, 7);
     }
 }

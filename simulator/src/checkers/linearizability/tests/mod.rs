@@ -131,7 +131,7 @@ fn search_beyond_a_limit_is_undecided() {
     history.push(timed(Read(Some(99)), 1, 101));
     let limits = Limits { configurations_max: 1_000 };
     let Verdict::Undecided { reason } = check(&Register, &history, limits) else { panic!("decided") };
-    assert_eq!(reason, "more than 1000 configurations had to be remembered");
+    assert_eq!(reason, "the search needs more than the memory or time for 1000 configurations");
     let crowd: Vec<_> = (0..2_000).map(|number| timed(Write((number % 251) as u8), number, 9_999)).collect();
     let Verdict::Undecided { reason } = verdict(&crowd) else { panic!("decided") };
     assert_eq!(reason, "2000 operations on one object are open at once, at most 1024 are checked");

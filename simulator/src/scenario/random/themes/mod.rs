@@ -83,6 +83,16 @@ pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
         86..93 => features::deployments(scenario, rng),
         _ => {}
     }
+    if scenario.run.downtime_max == Duration::ZERO && rng.ratio(1, 4) {
+        slow_commits(scenario);
+    }
+}
+
+/// Lets entries wait in the log most of the time, so that the leader decides on a state that is about to change.
+fn slow_commits(scenario: &mut Scenario) {
+    let hold =
+        repeat(scenario, FaultKind::Hold, Spread::millis(300, 2_000), Spread::millis(100, 1_500), Among::Any);
+    hold.messages = vec!["append".into()];
 }
 
 /// Replaces the random faults of `kind` by repeated ones.

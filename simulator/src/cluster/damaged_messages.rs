@@ -1,8 +1,5 @@
 //! Messages that no correct member sends: copies of real ones with random damage.
 
-mod encoding;
-mod lies;
-
 use std::collections::BTreeMap;
 
 use blixard_node::codec::{COMMAND_LEN_MAX, decode_message, encode_message};
@@ -17,11 +14,8 @@ use blixard_node::stored::Identity;
 use blixard_node::time::{Duration, Time};
 
 use super::trace_values;
+use crate::backends::damage::{RAFT_TYPES, damaged};
 
-pub use lies::without_lies;
-
-/// The types of Raft messages that members send, by their numbers in `eraftpb.proto`.
-const RAFT_TYPES: [u8; 10] = [3, 4, 5, 6, 7, 8, 9, 14, 17, 18];
 /// The type of a Raft message with log entries.
 const APPEND: u8 = 3;
 /// The type of a Raft message with a snapshot.
@@ -77,7 +71,7 @@ impl DamagedMessages {
             }
             let mut bytes = encode_message(&message);
             for _ in 0..self.rng.below(3) {
-                bytes = encoding::damaged(&bytes, &mut self.rng);
+                bytes = damaged(&bytes, &mut self.rng);
             }
             if let Ok(message) = decode_message(&bytes) {
                 return Message { from, incarnation, ..message };

@@ -32,7 +32,7 @@ struct Field {
 }
 
 /// Damages one field of a message, or adds one.
-pub(super) fn damaged(message: &[u8], rng: &mut Rng) -> Vec<u8> {
+pub(crate) fn damaged(message: &[u8], rng: &mut Rng) -> Vec<u8> {
     let fields = fields(message).unwrap_or_default();
     let adds = rng.ratio(1, 8);
     let Some(field) = rng.pick(&fields).filter(|_| !adds) else {

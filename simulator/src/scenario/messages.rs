@@ -1,0 +1,31 @@
+//! The kinds of messages, as faults and traces name them.
+
+/// Kinds of messages. The position of each is its number in traces.
+pub const MESSAGES: &[&str] = &[
+    "raft",
+    "snapshot-chunk",
+    "snapshot-ack",
+    "forward",
+    "forwarded",
+    "heartbeat",
+    "heartbeat-ack",
+    "not-leader",
+    "wake-up",
+    "join",
+    "joined",
+    "refused",
+    "append",
+    "append-ok",
+    "append-refused",
+    "vote",
+    "vote-granted",
+    "vote-refused",
+    "pre-vote",
+    "pre-vote-granted",
+    "pre-vote-refused",
+    "raft-heartbeat",
+    "raft-heartbeat-ok",
+    "snapshot",
+    "timeout-now",
+    "custom",
+];

@@ -1,6 +1,7 @@
 //! The node. It passes inputs on to its parts and collects their effects.
 
 mod checkpoint;
+mod directory;
 mod senders;
 
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::input::Input;
 use crate::join::Join;
 use crate::key::{Credentials, NO_INVITE};
 use crate::level::Level;
-use crate::member::{Member, Peer};
+use crate::member::Peer;
 use crate::message::{Body, Message};
 use crate::notes::Note;
 use crate::open::OpenError;
@@ -159,26 +160,6 @@ impl Node {
     #[must_use]
     pub fn lease_end(&self) -> Option<Time> {
         self.agent.lease_end()
-    }
-
-    /// The member directory as the node knows it, voters first.
-    #[must_use]
-    pub fn members(&self) -> Vec<Member> {
-        match self.controller.state().filter(|_| !self.is_served_as_worker()) {
-            Some(state) if self.is_former_voter() => {
-                let mut members = self.agent.members().to_vec();
-                let is_missing = |old: &Member| self.agent.members().iter().all(|new| new.node != old.node);
-                members.extend(state.directory(&[]).into_iter().filter(is_missing));
-                members
-            }
-            Some(state) => state.directory(self.controller.voters()),
-            None => self.agent.members().to_vec(),
-        }
-    }
-
-    /// Whether the node has a replica that no leader updates. Its addresses may be outdated.
-    fn is_former_voter(&self) -> bool {
-        self.state().is_some() && !self.membership().contains(self.id())
     }
 
     /// The revision of the agent's current assignments.

@@ -17,12 +17,14 @@ use blixard_node::codec::encode_state;
 use blixard_node::command::HostSpec;
 use blixard_node::config::NodeConfig;
 use blixard_node::effects::Effects;
-use blixard_node::ids::{ClusterId, Incarnation, NodeId};
+use blixard_node::hypervisor::Run;
+use blixard_node::ids::{ClusterId, Generation, Incarnation, NodeId};
 use blixard_node::input::Input;
 use blixard_node::key::Credentials;
 use blixard_node::member::Member;
-use blixard_node::message::{Body, Heartbeat, Message};
+use blixard_node::message::{Assignment, Body, Heartbeat, Message};
 use blixard_node::rng::Rng;
+use blixard_node::spec::{VmName, VmSpec, Wanted};
 use blixard_node::state::State;
 use blixard_node::stored::{AgentRecord, HardState, Identity, Membership, Snapshot, Stored};
 use blixard_node::time::{Duration, Now, Time, WallMs};
@@ -123,6 +125,28 @@ fn members() -> Vec<Member> {
 
 pub(super) fn config(id: NodeId) -> NodeConfig {
     NodeConfig::new(id, HostSpec { address: format!("host-{}:1", id.0), ..HostSpec::default() }, members())
+}
+
+/// The first assignment of a VM that only has to run.
+fn assignment(run: Run, name: VmName, spec: VmSpec) -> Assignment {
+    Assignment {
+        run,
+        name,
+        generation: Generation(1),
+        wanted: Wanted::Running,
+        spec: Some(spec.into()),
+        artifact: None,
+        ended: false,
+        purge: false,
+        has_left: false,
+        pinned: false,
+        has_volumes: false,
+        sends_to: None,
+        receives: false,
+        paused: false,
+        address: None,
+        continues: None,
+    }
 }
 
 fn message(from: NodeId, body: Body) -> Input {

@@ -176,7 +176,10 @@ impl Vm {
                 phase == Phase::Stopped && (self.guest.is_some() || told.purge && self.has_data),
                 "reports a stop too early",
             ),
-            (phase == Phase::Exited && known.ended == Fact::No, "gives up a VM against its restart policy"),
+            (
+                phase == Phase::Exited && known.ended == Fact::No,
+                "reports an exit as final against the restart policy",
+            ),
             (
                 told.receives && phase == Phase::Running && self.is_in_place() && self.is(RunState::Starting),
                 "reports an arrival too early",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_node::hypervisor::{Run, VmReport};
-use blixard_node::ids::{Epoch, Generation, NodeId, Revision, VmId};
+use blixard_node::ids::{Epoch, NodeId, Revision, VmId};
 use blixard_node::level::Level;
 use blixard_node::message::{Assignment, Body, Heartbeat, HeartbeatAck};
 use blixard_node::rng::Rng;
@@ -12,7 +12,7 @@ use blixard_node::spec::{
     FailoverPolicy, HealthCheck, Isolation, Phase, Resources, RestartPolicy, VmName, VmSpec, Wanted,
 };
 
-use super::super::{MEMBERS, Verdict, message};
+use super::super::{MEMBERS, Verdict, assignment, message};
 use super::vm::Vm;
 use super::{Play, any, secs};
 
@@ -22,24 +22,8 @@ pub(super) fn plan(at: u64, rng: &mut Rng) -> Assignment {
     if rng.ratio(1, 6) {
         spec.secrets = Secrets::Sealed { names: vec!["key".into()], key: 1, sealed: Sealed::default() };
     }
-    let mut plan = Assignment {
-        run: Run { vm: VmId(at + 1), epoch: Epoch(1) },
-        name: VmName::new(format!("vm-{at}")).expect("a name"),
-        generation: Generation(1),
-        wanted: Wanted::Running,
-        spec: Some(spec.into()),
-        artifact: None,
-        ended: false,
-        purge: false,
-        has_left: false,
-        pinned: false,
-        has_volumes: false,
-        sends_to: None,
-        receives: false,
-        paused: false,
-        address: None,
-        continues: None,
-    };
+    let name = VmName::new(format!("vm-{at}")).expect("a name");
+    let mut plan = assignment(Run { vm: VmId(at + 1), epoch: Epoch(1) }, name, spec);
     update(&mut plan, rng);
     plan
 }
@@ -153,7 +137,7 @@ impl Play<'_> {
                 plan.paused ^= true;
                 "a VM is paused or resumed"
             }
-            0 | 8 if plan.sends_to.take().is_some() => "a move is given up",
+            0 | 8 if plan.sends_to.take().is_some() => "a move is cancelled",
             8 | 9 if runs && vm.guest.is_some() => {
                 advance(plan, false);
                 vm.epoch += 1;

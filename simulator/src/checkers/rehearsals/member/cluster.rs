@@ -1,7 +1,6 @@
 //! The scripted members, and what they answer.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use blixard_node::codec::encode_state;
 use blixard_node::command::{Action, Command, HostSpec};
@@ -14,7 +13,7 @@ use blixard_node::level::Level;
 use blixard_node::member::Member;
 use blixard_node::message::{Assignment, Body, Heartbeat, HeartbeatAck};
 use blixard_node::request::Response;
-use blixard_node::spec::{Resources, VmName, VmSpec, Wanted};
+use blixard_node::spec::{Resources, VmName, VmSpec};
 use blixard_node::state::State;
 use blixard_node::stored::{Membership, Snapshot};
 use blixard_node::time::{Duration, WallMs};
@@ -143,22 +142,7 @@ impl Cluster {
 }
 
 fn assignment(&run: &Run) -> Assignment {
-    Assignment {
-        run,
-        name: VmName::new(format!("vm-{}", run.vm.0)).expect("a name"),
-        generation: Generation(1),
-        wanted: Wanted::Running,
-        spec: Some(Arc::new(VmSpec::new("process", Resources { vcpus: 1, memory_mib: 64 }))),
-        artifact: None,
-        ended: false,
-        purge: false,
-        has_left: false,
-        pinned: run.vm.0 == 2,
-        has_volumes: false,
-        sends_to: None,
-        receives: false,
-        paused: false,
-        address: None,
-        continues: None,
-    }
+    let name = VmName::new(format!("vm-{}", run.vm.0)).expect("a name");
+    let spec = VmSpec::new("process", Resources { vcpus: 1, memory_mib: 64 });
+    Assignment { pinned: run.vm.0 == 2, ..super::super::assignment(run, name, spec) }
 }

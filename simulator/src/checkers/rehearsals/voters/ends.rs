@@ -166,7 +166,7 @@ impl Cluster {
                 ((vm.moves_to.is_some() || !runs) && vm.assigned.is_some(), "never takes a VM off its host"),
                 (
                     runs && vm.assigned.is_none() && !vm.has_ended() && has_room,
-                    "never gives a waiting VM the room that there is",
+                    "never assigns a waiting VM, although a host could take it",
                 ),
                 (
                     runs && vm.assigned.is_some() && !vm.has_ended() && vm.phase != Phase::Running,

@@ -10,7 +10,7 @@ use blixard_sim::runner::Stopwatch;
 use blixard_sim::runner::explore::{Found, Search};
 use blixard_sim::runner::sweep::Sweep;
 use blixard_sim::runner::sweep_history::Build;
-use blixard_sim::scenario;
+use blixard_sim::scenario::{self, Scenario};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
@@ -90,7 +90,7 @@ pub(crate) fn explore(args: &ExploreArgs) -> Result<u8, String> {
     let jobs = args.jobs.map_or(Sweep::default().jobs, usize::from);
     let mut codes = Vec::new();
     while (codes.len() as u64) < args.max_failures
-        && let Some(found) = search.run(&args.system.system(), jobs, &mut goes_on)
+        && let Some(found) = search.run(&args.system.system(), jobs, &mut goes_on, &|slow| args.warn(slow))
     {
         args.report(&found)?;
         codes.push(output::exit_code(found.report.outcome));
@@ -131,10 +131,19 @@ impl ExploreArgs {
         self.state.iter().try_for_each(|file| files::replace(file, &format!("{}{}", *PROGRAM, json!(search))))
     }
 
-    fn report(&self, Found { scenario, report, origin }: &Found) -> Result<(), String> {
+    /// Writes a scenario to the folder for artifacts. Returns the path of its file.
+    fn keep(&self, scenario: &Scenario) -> Result<String, String> {
         let file = self.artifacts.join(format!("{}.toml", scenario.name));
-        files::replace(&file, &scenario.to_toml())?;
-        let (file, arguments) = (file.display().to_string(), self.system.arguments());
+        files::replace(&file, &scenario.to_toml()).map(|()| file.display().to_string())
+    }
+
+    fn warn(&self, slow: &Scenario) {
+        let file = self.keep(slow).unwrap_or_else(|error| error);
+        print::tell(format_args!("warning: the search waits for a slow run: {file}"));
+    }
+
+    fn report(&self, Found { scenario, report, origin }: &Found) -> Result<(), String> {
+        let (file, arguments) = (self.keep(scenario)?, self.system.arguments());
         if self.json {
             let mut object = output::json_of(report, &file, &arguments, 0, false);
             (object["type"], object["file"]) = ("failure".into(), file.into());

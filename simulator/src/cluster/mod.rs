@@ -35,17 +35,19 @@ mod volume_moves;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use blixard_node::codec::message_len;
+use blixard_node::codec::{decode_conf_change, message_len};
 use blixard_node::effects::Event as NodeEvent;
 use blixard_node::hypervisor::Run;
 use blixard_node::ids::{ClusterId, NodeId, Ticket};
 use blixard_node::input::Input;
 use blixard_node::message::{Body, Message};
 use blixard_node::request::{Reply, Request};
+use blixard_node::stored::{EntryKind, LogEntry};
 use blixard_node::time::Duration;
 use blixard_runtime::record::Segment;
 
 use crate::backends::hypervisor::Truth;
+use crate::backends::raft_types::REMOVE;
 use crate::checkers::Checkers;
 use crate::checkers::downtime::Downtime;
 use crate::engine::fault_schedule::FaultRng;
@@ -123,6 +125,20 @@ struct Members {
     learners: Vec<NodeId>,
     /// The log index of the membership change. 0 until the node has applied it.
     at: u64,
+    /// The voters that a later entry removes, if that is applied.
+    going: Vec<NodeId>,
+}
+
+impl Members {
+    /// Notes the changes of voters among entries that a node has written.
+    fn note_proposals(&mut self, entries: &[LogEntry]) {
+        let changes =
+            entries.iter().filter(|entry| entry.kind == EntryKind::Membership && entry.index > self.at);
+        for change in changes.filter_map(|entry| decode_conf_change(&entry.data).ok()) {
+            let removals = change.changes.iter().filter(|single| single.change_type as u64 == REMOVE);
+            self.going.extend(removals.map(|single| NodeId(single.node_id)));
+        }
+    }
 }
 
 /// The cluster-wide state of the simulation.

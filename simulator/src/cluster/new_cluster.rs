@@ -15,6 +15,7 @@ use blixard_node::stored::{Identity, Stored};
 use blixard_node::time::Duration;
 use blixard_runtime::Disk as _;
 
+use super::host::Presence;
 use super::operator::Task;
 use super::process::End;
 use super::{Cluster, ClusterEvent, Members};
@@ -163,6 +164,10 @@ impl Simulation<'_, Cluster> {
         for node in (1..self.system.homes.len() as u64).map(NodeId).chain(strangers) {
             if !self.is_intact(node) {
                 let host = self.home_of(node).filter(|host| self.hosts[*host].node == node);
+                // A spare has never joined, but may do so later.
+                if host.is_some_and(|host| self.hosts[host].own.presence == Presence::Spare) {
+                    continue;
+                }
                 if let Some(host) = host
                     && (self.hosts[host].own.hypervisor.get().has_pinned_runs()
                         || self.system.checkers.has_pinned_vms(node))

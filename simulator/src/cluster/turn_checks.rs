@@ -77,6 +77,7 @@ impl Simulation<'_, Cluster> {
         process.network().give_back(sent);
         self.system.checkers.note(self.true_time(), result);
         self.fail_at_end(persisted.and(fine));
+        written.iter().for_each(|batch| self.system.members.note_proposals(&batch.append));
         if written.as_ref().is_some_and(|batch| batch.snapshot_part.is_some()) {
             self.maybe_ask_for_backup(number);
         }

@@ -36,6 +36,8 @@ pub(crate) struct Join {
     doubted: bool,
     /// The last member that was asked and refused the node, if none has welcomed it since.
     refused_by: Option<NodeId>,
+    /// That refusal named a feature level. It says nothing about a removal.
+    is_for_level: bool,
     /// The member that has not answered the last request yet.
     asked: Option<NodeId>,
     /// The node knows no other member than the one that it asked last.
@@ -59,7 +61,7 @@ pub(crate) struct Join {
 checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
-        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects
+        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 is_for_level
     });
 }
 
@@ -77,6 +79,7 @@ impl Join {
             refusal: None,
             doubted: false,
             refused_by: None,
+            is_for_level: false,
             asked: None,
             knows_one: false,
             begins,
@@ -245,9 +248,11 @@ impl Join {
             }
             // The sender may only have missed that this member joined. It can confirm a removal, but not tell of one.
             Body::Refused { reason, .. }
-                if reason == NO_INVITE && self.is_member(ctx.me) && self.refused_by.is_none() => {}
+                if reason == NO_INVITE && self.is_member(ctx.me) && !self.may_be_removed() => {}
+            // It answers an earlier process, which had an older version.
+            Body::Refused { below: Some(level), .. } if level <= ctx.level() => {}
             Body::Refused { reason, below } if !self.refused => {
-                if self.is_member(ctx.me) && !self.is_confirmed(from, ctx) {
+                if self.is_member(ctx.me) && !self.is_confirmed(from, below.is_some(), ctx) {
                     return ctx.hit(Probe::RefusalUnconfirmed);
                 }
                 match below {
@@ -263,16 +268,22 @@ impl Join {
         }
     }
 
+    fn may_be_removed(&self) -> bool {
+        self.refused_by.is_some() && !self.is_for_level
+    }
+
     /// Whether enough members have refused this one. If not, it asks another one.
-    fn is_confirmed(&mut self, from: NodeId, ctx: &Context<'_>) -> bool {
+    fn is_confirmed(&mut self, from: NodeId, is_for_level: bool, ctx: &Context<'_>) -> bool {
         self.doubted = true;
         if self.asked.take_if(|asked| *asked == from).is_none() {
             return false;
         }
+        let agrees = is_for_level || self.may_be_removed();
         let before = self.refused_by.replace(from);
+        self.is_for_level = is_for_level;
         if before.is_none() {
             self.retry_at = ctx.now.boot;
         }
-        self.knows_one || before.is_some_and(|before| before != from)
+        self.knows_one || agrees && before.is_some_and(|before| before != from)
     }
 }

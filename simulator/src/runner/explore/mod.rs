@@ -22,6 +22,9 @@ use features::{Collector, Features};
 /// The number of runs that are drawn in advance. More threads than that have no work.
 pub const WINDOW: usize = 32;
 
+/// The time without any result after which a search names the run that it waits for.
+pub const SLOW: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// The state of a search. A copy of it continues with the same runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
@@ -118,11 +121,14 @@ impl Search {
     }
 
     /// Continues until a run fails, or until `goes_on` returns false. That is asked before each run counts.
+    ///
+    /// `is_slow` gets the scenario of a run for which all threads have waited for [`SLOW`].
     pub fn run(
         &mut self,
         system: &dyn SystemUnderTest,
         jobs: usize,
         goes_on: &mut dyn FnMut(&Self) -> bool,
+        is_slow: &dyn Fn(&Scenario),
     ) -> Option<Found> {
         std::thread::scope(|scope| {
             let (sender, results) = mpsc::channel();
@@ -141,8 +147,13 @@ impl Search {
                         scope.spawn(move || drop(sender.send((number, run_one(system, &scenario)))));
                         (begun, active) = (begun + 1, active + 1);
                     }
-                    finished.extend(results.recv());
-                    active -= 1;
+                    match results.recv_timeout(SLOW) {
+                        Ok((number, result)) => {
+                            finished.insert(number, result);
+                            active -= 1;
+                        }
+                        Err(_) => is_slow(&parsed(&self.next[0].scenario)),
+                    }
                 };
                 let Planned { family, origin, scenario } = self.next.pop_front()?;
                 self.runs += 1;

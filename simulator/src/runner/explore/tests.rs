@@ -15,7 +15,7 @@ impl SystemUnderTest for Fake {
 }
 
 fn after(mut search: Search, runs: u64, jobs: usize) -> Search {
-    assert!(search.run(&Fake(1), jobs, &mut |search| search.runs() < runs).is_none());
+    assert!(search.run(&Fake(1), jobs, &mut |search| search.runs() < runs, &|_| {}).is_none());
     search
 }
 
@@ -31,7 +31,8 @@ fn search_is_the_same_on_any_number_of_threads_and_after_a_break() {
 #[test]
 fn search_returns_each_failure_once_with_its_seed() {
     let mut search = Search::new(7, Vec::new());
-    let [first, second] = [1, 4].map(|jobs| search.run(&Fake(10), jobs, &mut |_| true).unwrap().scenario);
+    let [first, second] =
+        [1, 4].map(|jobs| search.run(&Fake(10), jobs, &mut |_| true, &|_| {}).unwrap().scenario);
     assert_eq!((first.seed.unwrap() % 10, first.expect.outcome), (1, Outcome::Safety));
     assert_ne!(first.seed, second.seed);
 }

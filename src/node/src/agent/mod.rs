@@ -475,6 +475,8 @@ impl Agent {
         self.kill_grace = ack.kill_grace;
         self.volumes.recorded(ack.volumes);
         self.leader = Some(from);
+        // The reports depend on the level.
+        self.urgent |= ctx.me.cluster_level != ack.level;
         ctx.me.cluster_level = ack.level;
         self.last_contact = now;
         self.served = Some(now);

@@ -511,6 +511,7 @@ impl Agent {
             let mut local = LocalVm::unassigned(VmState::Running(run), now);
             local.unconfirmed = Some(run);
             self.vms.insert(vm, local);
+            self.await_if_starting(&views[0], now);
             self.note_pause(vm, &views);
         }
         self.reconcile(ctx);
@@ -549,9 +550,24 @@ impl Agent {
         self.cancel_op(vm);
         if let Some(local) = self.vms.get_mut(&vm) {
             local.unconfirmed = Some(view.run);
-            local.adopt(view.run, now);
+            if view.state != RunState::Starting {
+                local.adopt(view.run, now);
+            }
         }
+        self.await_if_starting(view, now);
         self.urgent = true;
+    }
+
+    /// Waits for a listed run whose guest is not ready yet, as for one that this process has started.
+    /// No completion comes, so only lists tell more.
+    fn await_if_starting(&mut self, view: &RunView, now: Time) {
+        let Some(local) = self.vms.get_mut(&view.run.vm).filter(|_| view.state == RunState::Starting) else {
+            return;
+        };
+        self.next_op += 1;
+        self.ops.insert(OpId(self.next_op), Op::Start(view.run));
+        local.set_state(VmState::Starting(view.run, OpId(self.next_op)), now);
+        self.list_at = now + RETRY_AFTER;
     }
 
     /// Updates a VM that is missing in the hypervisor's list: none of its runs is alive.

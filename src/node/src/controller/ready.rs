@@ -16,11 +16,17 @@ use crate::message::Body;
 use crate::probes::Probe;
 use crate::stored::HardState;
 
+/// The number of times that a leader looks for work in a turn. A single voter applies its proposals at once, so
+/// proposals that cause each other would keep the turn from ending.
+const ROUNDS_MAX: u32 = 256;
+
 impl Controller {
     /// Processes everything that raft-rs has ready, and what the leader has to do.
     pub(crate) fn settle(&mut self, ctx: &mut Context<'_>) {
+        let mut rounds = 0;
         while ctx.me.required_level.is_none() {
-            if let Some(mut leader) = self.as_leader() {
+            rounds += 1;
+            if let Some(mut leader) = self.as_leader().filter(|_| rounds <= ROUNDS_MAX) {
                 leader.advance(ctx);
             }
             if !self.consensus.raw().has_ready() {

@@ -330,3 +330,17 @@ fn redirect_does_not_make_a_joining_node_skip_a_peer() {
     agent.run(INSTANT).redirect(1, Some(3)).run(secs(1));
     assert_eq!(agent.join_targets(), [1, 3, 2]);
 }
+
+#[test]
+fn refusal_for_a_level_does_not_count_towards_a_removal() {
+    for level in [Level::NEWEST, Level(9)] {
+        let before = TestAgent::open();
+        let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
+        agent.running = Some(Vec::new());
+        agent.run(INSTANT).deliver(1, refused(Some(level))).run(SECOND + INSTANT);
+        let asked = *agent.join_targets().last().expect("it asks again");
+        assert_ne!(asked, 1);
+        agent.deliver(asked, refused(None)).run(AT_ONCE);
+        assert_eq!(agent.events, [], "{level}");
+    }
+}

@@ -301,3 +301,13 @@ fn end_after_an_uncertain_kill_is_no_exit_of_the_next_run() {
     agent.assign(vec![Assignment { run: run(1, 2), ..first }]).expect_requests(["kill 1/1"]);
     agent.set_running([]).complete(uncertain()).run(secs(2)).expect_requests(["start 1/2"]);
 }
+
+#[test]
+fn adopted_vm_that_is_not_ready_in_time_is_killed() {
+    let before = TestAgent::starting();
+    let mut agent = TestAgent::reopen(before.disk, before.now, 2);
+    agent.leader = Some(NodeId(1));
+    agent.set_running([RunView { state: RunState::Starting, ..running(1, 1) }]);
+    agent.assign(vec![to_run(1, 1)]).run(secs(50)).expect_requests([]).expect_phase(Phase::Starting);
+    agent.run(secs(13)).expect_requests(["kill 1/1"]);
+}

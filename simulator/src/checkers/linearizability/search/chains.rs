@@ -56,6 +56,8 @@ impl<M: Model, const N: usize> Search<'_, M, N> {
         let mut next = 0;
         while let Some(link) = links.get(next).cloned() {
             next += 1;
+            self.entered.comparisons += std::mem::take(&mut reached.comparisons);
+            self.check_cost()?;
             for (state, used) in self.longer(&link, &kinds) {
                 let unanswered = Unanswered { kinds: &left, left: self.called - used.total() };
                 if self.is_too_far(&state, &self.placed) {

@@ -251,8 +251,12 @@ impl<'a, M: Model, const N: usize> Search<'a, M, N> {
             self.configurations += 1;
             self.wait(event, Stage::Direct, configuration);
         }
+        self.check_cost().map(|()| false)
+    }
+
+    fn check_cost(&self) -> Result<(), OutOfBounds> {
         let cost = self.configurations.max(self.entered.comparisons / COMPARISONS_MAX);
-        if cost > self.limits.configurations_max { Err(OutOfBounds) } else { Ok(false) }
+        if cost > self.limits.configurations_max { Err(OutOfBounds) } else { Ok(()) }
     }
 
     fn wait(&mut self, event: usize, stage: Stage, configuration: Configuration<M::State, N>) {

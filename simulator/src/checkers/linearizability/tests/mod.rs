@@ -137,6 +137,16 @@ fn search_beyond_a_limit_is_undecided() {
     assert_eq!(reason, "2000 operations on one object are open at once, at most 1024 are checked");
 }
 
+/// Very many chains lead to each value, and none contains another.
+#[test]
+fn comparisons_of_chains_count_towards_the_limit() {
+    let swaps =
+        (0..12).flat_map(|from| (0..12).map(move |to| unanswered(RegisterOp::Swap(from, to, None), 3)));
+    let history: Vec<_> = swaps.chain([timed(Write(0), 1, 2), timed(Read(Some(99)), 4, 5)]).collect();
+    let verdict = check(&Register, &history, Limits { configurations_max: 200_000 });
+    assert!(matches!(verdict, Verdict::Undecided { .. }), "{verdict:?}");
+}
+
 #[test]
 fn illegal_object_takes_precedence_over_an_undecided_one() {
     let good = [timed(Write(1), 1, 2)];

@@ -181,8 +181,8 @@ impl Vm {
                 "reports an exit as final against the restart policy",
             ),
             (
-                told.receives && phase == Phase::Running && self.is_in_place() && self.is(RunState::Starting),
-                "reports an arrival too early",
+                phase == Phase::Running && self.is_in_place() && self.is(RunState::Starting),
+                "reports a start or an arrival too early",
             ),
             (known.is_sure() && !self.phases(told).contains(&phase), "reports a wrong phase"),
             (

@@ -82,6 +82,8 @@ pub(super) struct Known {
     pub(super) stops: Option<(Time, Time)>,
     pub(super) cannot_stop: Option<(Run, Fact)>,
     pub(super) up_since: Option<Time>,
+    /// Since when lists have shown a start that the host does not wait for.
+    pub(super) booting: Option<Time>,
     /// Each of these pairs is a lower and an upper bound.
     pub(super) failures: (u32, u32),
     pub(super) retry: (Time, Time),

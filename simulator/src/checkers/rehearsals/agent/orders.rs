@@ -165,7 +165,9 @@ impl Vm {
         let Some(told) = known.assigned().filter(|told| told.run == run && is_alive) else {
             return rules(&[(is_alive && !known.has_lease, "ends a VM without knowing its assignments")]);
         };
-        let is_bad = known.must_restart().max(self.must_be_replaced()) != Fact::No || self.is_unready(now);
+        let is_unready =
+            self.is_unready(now) || known.booting.is_some_and(|since| now.since(since) >= MINUTE);
+        let is_bad = known.must_restart().max(self.must_be_replaced()) != Fact::No || is_unready;
         let is_stopped = told.wanted == Wanted::Stopped || known.ended == Fact::Yes;
         let kills = known.cannot_stop.filter(|(old, _)| *old == run).map_or(Fact::No, |(_, fact)| fact);
         rules(&[
@@ -198,6 +200,7 @@ impl Vm {
             Order::Stop { .. } | Order::Kill { .. } => {
                 let is_certain =
                     known.stops.is_none() && known.wanted().is_some() && known.must_restart() == Fact::No;
+                let sick = sick.max(known.booting.take().map_or(Fact::No, |_| Fact::Maybe));
                 let blamed = known.blamed.max(if is_unready { Fact::Yes } else { sick });
                 known.blamed = if is_certain { blamed } else { blamed.min(Fact::Maybe) };
                 if known.blamed == Fact::Yes && !is_unready {

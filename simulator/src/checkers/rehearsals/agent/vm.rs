@@ -140,6 +140,12 @@ impl Vm {
             known.exit.iter_mut().for_each(|exit| exit.2 = Fact::Maybe);
             known.retry.0 = now;
         }
+        // The time for a start begins when the host first sees it.
+        if is_newest && state == Some(RunState::Starting) && known.pending.is_none() {
+            known.booting.get_or_insert(now);
+        } else if is_newest && state != Some(RunState::Starting) {
+            known.booting = None;
+        }
         if !is_newest || known.is_informed {
             return;
         }

@@ -115,7 +115,7 @@ impl<'a> Scene<'a> {
             stage: Stage::open(config.clone(), disk.clone(), 0, Time(0)),
             told: disk.agent.members.clone(),
             replica: if kind == 2 { members } else { Vec::new() },
-            refusals: [Refusals::Faulty, Refusals::Ignorant, Refusals::Downgrade][rng.below(3) as usize],
+            refusals: if rng.ratio(1, 2) { Refusals::Faulty } else { Refusals::Ignorant },
             has_impostors: rng.ratio(1, 2),
             process: Process::default(),
             forwards: Vec::new(),

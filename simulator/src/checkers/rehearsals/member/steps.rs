@@ -23,7 +23,6 @@ const STRANGER: NodeId = NodeId(90);
 pub(super) enum Refusals {
     Faulty,
     Ignorant,
-    Downgrade,
 }
 
 impl Scene<'_> {
@@ -139,8 +138,7 @@ impl Scene<'_> {
     }
 
     fn restart_otherwise(&mut self, peer: NodeId) -> &'static str {
-        let is_older =
-            self.refusals == Refusals::Downgrade && self.replica.is_empty() && self.rng.ratio(1, 2);
+        let is_older = self.replica.is_empty() && self.rng.ratio(1, 4);
         self.config.feature_level =
             if is_older { Level(self.rng.between(3, 6) as u32) } else { Level::NEWEST };
         self.config.host.address = format!("host-2:{}", self.rng.below(1000));

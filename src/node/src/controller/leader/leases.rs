@@ -78,6 +78,8 @@ pub(crate) struct Leases {
     answer_at: Option<Time>,
     /// The time of the next search for ended leases.
     check_at: Time,
+    /// The last search found one. If the log did not accept its loss, any turn may bring room for it.
+    is_overdue: bool,
     elected: Time,
     /// The time from which on all leases have the length that the state says.
     length_set: Time,
@@ -93,7 +95,8 @@ checkpointed! {
         8 members_version, 9 members_sent, 10 members_before
     });
     message!(Leases {
-        1 hosts, 2 answer_at, 3 check_at, 4 elected, 5 length_set, 6 members_version, 7 urgent_version
+        1 hosts, 2 answer_at, 3 check_at, 4 elected, 5 length_set, 6 members_version, 7 urgent_version,
+        8 is_overdue
     });
 }
 
@@ -124,6 +127,7 @@ impl Leases {
             hosts: BTreeMap::new(),
             answer_at: None,
             check_at: elected,
+            is_overdue: false,
             elected,
             length_set: elected,
             members_version: 1,
@@ -343,7 +347,7 @@ impl Leases {
         loss_is_pending: impl Fn(NodeId) -> bool,
         now: Time,
     ) -> Vec<NodeId> {
-        if now < self.check_at {
+        if now < self.check_at && !self.is_overdue {
             return Vec::new();
         }
         let wait = state.settings.lost_after();
@@ -360,6 +364,7 @@ impl Leases {
                 next = next.min(ends);
             }
         }
+        self.is_overdue = !expired.is_empty();
         self.check_at = if expired.is_empty() { next } else { now + RETRY };
         expired
     }

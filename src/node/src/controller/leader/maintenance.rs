@@ -64,10 +64,10 @@ impl Leader<'_> {
         let is_pending = |node: NodeId| pending.contains(&Task::MarkLost(node));
         for node in self.leader_state.leases.expired(self.state, is_pending, ctx.now.boot) {
             self.propose_task(Task::MarkLost(node), Action::MarkHostLost { node }, ctx);
-            ctx.note(Note::Silent {
-                host: node,
-                silent_for: self.leader_state.leases.silence(node, ctx.now.boot),
-            });
+            if self.leader_state.pending_tasks.contains(&Task::MarkLost(node)) {
+                let silent_for = self.leader_state.leases.silence(node, ctx.now.boot);
+                ctx.note(Note::Silent { host: node, silent_for });
+            }
         }
     }
 

@@ -48,7 +48,7 @@ fn rank(role: UserRole) -> Rank {
 }
 
 /// The rank that a request needs.
-fn needed(request: &Request) -> Rank {
+pub(super) fn needed(request: &Request) -> Rank {
     match request {
         Request::Read { read: Read::ChangedSecrets { .. }, .. } => 2,
         Request::Read { .. } => 1,

@@ -1,12 +1,12 @@
 //! Assignments: a host is told about exactly its VMs, and each field says what the state says.
 
-use blixard_node::ids::{Epoch, NodeId};
+use blixard_node::ids::NodeId;
 use blixard_node::message::Assignment;
 use blixard_node::spec::Wanted;
 use blixard_node::state::{State, Vm};
 
 use super::Finding;
-use super::model::{host_of, is_lost, is_pinned, limits};
+use super::model::{epoch_on, host_of, hosts_of, is_lost, is_pinned, limits};
 
 pub(super) fn check(state: &State, node: NodeId) -> Result<(), Finding> {
     let all = state.assignments(node);
@@ -19,11 +19,6 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), Finding> {
     };
     let message = || format!("host {} gets wrong assignments after entry {}", node.0, state.revision.0);
     if is_right { Ok(()) } else { Err(Finding::new("transitions", message()).nodes([node])) }
-}
-
-/// The epoch under which a host runs or receives a VM.
-fn epoch_on(vm: &Vm, node: NodeId) -> Option<Epoch> {
-    [vm.assigned, vm.receiver].into_iter().flatten().find(|(host, _)| *host == node).map(|(_, epoch)| epoch)
 }
 
 fn shows(state: &State, node: NodeId, vm: &Vm, told: &Assignment) -> bool {
@@ -41,13 +36,18 @@ fn shows(state: &State, node: NodeId, vm: &Vm, told: &Assignment) -> bool {
         && told.continues == vm.adjusted.filter(|(_, last)| *last == vm.generation).map(|(first, _)| first)
 }
 
-/// Deleted VMs that have left the host come in parts. Each part has at least one, and more only within the limit.
+/// Deleted VMs that have left the host come in parts, the oldest first. Each part has at least one, and as many more as
+/// the limit allows.
 fn is_complete(state: &State, node: NodeId, all: &[Assignment]) -> bool {
-    let left = all.iter().filter(|told| told.has_left).count();
-    let specs = all.iter().filter_map(|told| told.spec.as_ref());
-    let bytes: u64 = specs.map(|spec| limits::VM_BYTES_ON_HOST + limits::size(spec)).sum();
-    all.len() - left == state.vms.values().filter(|vm| epoch_on(vm, node).is_some()).count()
-        && (left > 0)
-            == state.vms.values().any(|vm| vm.purging.contains(&node) && epoch_on(vm, node).is_none())
-        && (left <= 1 || bytes <= state.settings.host_bytes_max)
+    let vms = state.vms.values().map(AsRef::as_ref).filter(|vm| hosts_of(vm).any(|host| host == node));
+    let (mut expected, mut left): (Vec<&Vm>, Vec<&Vm>) = vms.partition(|vm| epoch_on(vm, node).is_some());
+    left.sort_by_key(|vm| vm.id);
+    for (place, vm) in left.into_iter().enumerate() {
+        let bytes: u64 = expected.iter().chain([&vm]).map(|vm| limits::bytes_on_host(vm)).sum();
+        if place > 0 && bytes > state.settings.host_bytes_max {
+            break;
+        }
+        expected.push(vm);
+    }
+    all.len() == expected.len() && expected.iter().all(|vm| all.iter().any(|told| told.run.vm == vm.id))
 }

@@ -1,8 +1,6 @@
 //! Decisions: a leader proposes the host that the model chooses, finds one whenever there is one, and stops no more
 //! VMs than a more important one needs.
 
-use std::cmp::Reverse;
-
 use blixard_node::codec::decode_command;
 use blixard_node::command::{Action, Placement, VmPlacement};
 use blixard_node::ids::NodeId;
@@ -10,6 +8,7 @@ use blixard_node::request::Write;
 use blixard_node::spec::VmName;
 use blixard_node::state::{State, Vm};
 
+use super::model::plans::{CHOICE_MAX, best, priority, waiting};
 use super::model::room::Room;
 use super::model::{host_of, needs_host, should_run};
 use super::{Finding, LogView, NodeView};
@@ -57,10 +56,6 @@ fn check(state: &State, action: &Action) -> Result<(), Finding> {
     }
 }
 
-fn priority(vm: &Vm) -> i64 {
-    vm.spec.scheduling.priority
-}
-
 fn wrong(vm: &Vm, message: String) -> Result<(), Finding> {
     Err(Finding::new("decisions", message).vm(vm.id))
 }
@@ -71,11 +66,6 @@ fn compare(vm: &Vm, chosen: Option<NodeId>, expected: Option<NodeId>) -> Result<
     }
     let words = |host: Option<NodeId>| host.map_or("no host".into(), |node| format!("host {}", node.0));
     wrong(vm, format!("should get {}, but the leader chose {}", words(expected), words(chosen)))
-}
-
-/// The host that the VM moves to, or else the best one.
-pub(super) fn best(room: &Room<'_>, vm: &Vm) -> Option<NodeId> {
-    vm.moves_to.filter(|to| room.fits(vm, *to)).or_else(|| room.best(vm, room.hosts_for(vm)))
 }
 
 fn for_client(state: &State, write: &Write, placement: &Placement) -> Result<(), Finding> {
@@ -102,11 +92,8 @@ fn for_client(state: &State, write: &Write, placement: &Placement) -> Result<(),
 
 /// Waiting VMs get their hosts in the order of their priorities. Later commands may have the last ones.
 fn assignments(state: &State, mut placements: &[VmPlacement]) -> Result<(), Finding> {
-    let mut waiting: Vec<&Vm> =
-        state.vms.values().map(AsRef::as_ref).filter(|vm| needs_host(state, vm)).collect();
-    waiting.sort_by_key(|vm| Reverse(priority(vm)));
     let mut room = Room::of(state);
-    for vm in waiting {
+    for vm in waiting(state) {
         let Some((next, rest)) = placements.split_first() else { break };
         let chosen = (next.vm == vm.id).then_some(next.to);
         compare(vm, chosen, best(&room, vm))?;
@@ -146,8 +133,6 @@ fn least_important_stop(
     node: NodeId,
     stops: &dyn Fn(&Vm) -> bool,
 ) -> Result<(), Finding> {
-    /// The leader compares at most so many hosts.
-    const CHOICE_MAX: usize = 16;
     let room = Room::of(state);
     let yields = |other: &Vm, to: i64| should_run(other) && other.moves_to.is_none() && priority(other) < to;
     let stopped = || room.on(node).iter().copied().filter(|other| stops(other));

@@ -114,7 +114,7 @@ fn unfit(state: &State, vm: &Vm, node: NodeId, home: Option<NodeId>) -> Option<S
     let mut neighbours = neighbours.filter(|other| other.assigned.is_some_and(|(there, _)| there == node));
     if state.level >= Level::STATE_LIMITS {
         let (bytes, max) = (
-            neighbours.clone().map(|vm| bytes_of(vm)).sum::<u64>() + bytes_of(vm),
+            neighbours.clone().map(|vm| limits::bytes_on_host(vm)).sum::<u64>() + limits::bytes_on_host(vm),
             state.settings.host_bytes_max,
         );
         if bytes > max {
@@ -151,10 +151,6 @@ fn too_near(state: &State, vm: &Vm, node: NodeId, seats: &[Seat]) -> Option<Stri
     };
     let other = state.vms.values().find(is_near)?;
     Some(format!("which is too near to VM {}", other.name))
-}
-
-fn bytes_of(vm: &Vm) -> u64 {
-    limits::VM_BYTES_ON_HOST + limits::size(&vm.spec)
 }
 
 #[cfg(test)]

@@ -9,14 +9,20 @@ use blixard_node::level::Level;
 use blixard_node::request::{Consistency, Destination, Read, Request};
 use blixard_node::rng::Rng;
 use blixard_node::space::{KeptVolumes, VolumeList};
-use blixard_node::spec::{Resources, VmName, VmSpec};
+use blixard_node::spec::{Resources, Scheduling, VmName, VmSpec};
 use blixard_node::state::{State, Vm};
 
 use super::model::room::Room;
-use super::model::{host_of, is_lost, should_run};
+use super::model::{host_of, is_lost, plans};
 use super::rehearsals::{self, Stage};
 use super::rollouts::first;
-use super::{Finding, decisions, reads};
+use super::trials::specs::{self, one_of};
+use super::{Finding, reads};
+
+/// The most waiting VMs that get questions of their own.
+const WAITING_MAX: usize = 3;
+/// The most hosts whose reasons an error has.
+const REASONS_MAX: usize = 16;
 
 pub(super) fn ask(mut state: State, vm: &Vm, rng: &mut Rng) -> Result<(), Finding> {
     if state.level < Level::VOLUMES {
@@ -26,17 +32,45 @@ pub(super) fn ask(mut state: State, vm: &Vm, rng: &mut Rng) -> Result<(), Findin
         state.apply(Revision(state.revision.0 + 1), &Command { at: vm.since, by: None, action });
     }
     let Some(vm) = state.vms.get(&vm.name) else { return Ok(()) };
-    let chosen = || state.place(vm, &Default::default()).ok();
+    about_plans(&state, vm, rng).map_err(|found| found.vm(vm.id))?;
+    if is_shown(&state, &vm.name) {
+        Ok(())
+    } else {
+        Err(Finding::new("decisions", "is shown wrongly".into()).vm(vm.id))
+    }
+}
+
+/// Asks the scheduler about all waiting VMs, and about a new VM that resembles `like`.
+pub(super) fn about_plans(state: &State, like: &Vm, rng: &mut Rng) -> Result<(), Finding> {
+    let count = one_of(rng, &[1, 2, 64, 64]);
+    let (waiting, new) = (plans::waiting(state), new_vm(state, like, rng));
+    let vms = || waiting.iter().copied().take(WAITING_MAX).chain([&new]);
+    let is_listed = state.unplaced().map(|vm| vm.id).eq(waiting.iter().map(|vm| vm.id));
     let problem = first(&[
+        (!is_listed || state.has_unplaced() == waiting.is_empty(), "has a wrong list of waiting VMs"),
         (
-            vm.assigned.is_none() && chosen() != decisions::best(&Room::of(&state), vm),
-            "would get a wrong host",
+            !plans::placements(state).iter().take(count).eq(&state.place_unplaced(count)),
+            "would assign waiting VMs wrongly",
         ),
-        (!places_twin(&state, vm, rng), "has a neighbour in its group that would get a wrong host"),
-        (!makes_room(&state, vm, rng), "is in a cluster that makes room without need, or none"),
-        (!is_shown(&state, &vm.name), "is shown wrongly"),
+        (!vms().all(|vm| places(state, vm)), "would choose a wrong host, or give a wrong reason"),
+        (
+            vms().any(|vm| state.in_the_way_of(vm) != plans::in_the_way(state, vm)),
+            "would stop the wrong VMs to make room",
+        ),
     ]);
-    problem.map_or(Ok(()), |problem| Err(Finding::new("decisions", problem.into()).vm(vm.id)))
+    problem
+        .map_or(Ok(()), |problem| Err(Finding::new("decisions", format!("meets a scheduler that {problem}"))))
+}
+
+fn places(state: &State, vm: &Vm) -> bool {
+    let room = Room::of(state);
+    match (state.place(vm, &Default::default()), plans::best(&room, vm)) {
+        (Err(reasons), None) => {
+            reasons.iter().map(|(node, _)| node).eq(state.hosts.keys().take(REASONS_MAX))
+                && reasons.iter().all(|(node, reason)| reason.contains(&room.lack(vm, *node)))
+        }
+        (chosen, expected) => chosen.ok() == expected,
+    }
 }
 
 /// Other hosts find volumes of the VM, it makes room, and its host is lost.
@@ -54,44 +88,28 @@ fn rare_entries(state: &State, vm: &Vm, rng: &mut Rng) -> Vec<Action> {
     actions
 }
 
-/// Whether another VM of the group, which keeps away from the others, would get the right host.
-fn places_twin(state: &State, like: &Vm, rng: &mut Rng) -> bool {
-    let mut spec = small_spec(like, 1);
-    spec.scheduling.labels.clone_from(&like.spec.scheduling.labels);
-    let wish = if rng.ratio(1, 2) { &mut spec.scheduling.anti_affinity } else { &mut spec.scheduling.spread };
-    *wish = "host".into();
-    let twin = new_vm(spec, like);
-    twin.spec.scheduling.labels.is_empty()
-        || state.place(&twin, &Default::default()).ok() == decisions::best(&Room::of(state), &twin)
-}
-
-fn small_spec(like: &Vm, vcpus: u32) -> VmSpec {
-    VmSpec::new(like.spec.hypervisor.clone(), Resources { vcpus, memory_mib: 1 })
-}
-
-fn new_vm(spec: VmSpec, like: &Vm) -> Vm {
+/// A VM that is often more important than all others, and often needs most of a host.
+fn new_vm(state: &State, like: &Vm, rng: &mut Rng) -> Vm {
+    let mut spec = VmSpec::clone(&like.spec);
+    (0..rng.below(4)).for_each(|_| specs::change(&mut spec, Level::NEWEST, rng));
+    let sizes: Vec<Resources> = state.hosts.values().map(|host| host.spec.capacity).collect();
+    let size = rng.pick(&sizes).copied().unwrap_or(spec.resources);
+    let Scheduling { labels, priority, spread, anti_affinity } = &mut spec.scheduling;
+    *priority = one_of(rng, &[*priority, *priority + 1, 1_000]);
+    match rng.below(6) {
+        0 => spec.resources.vcpus = size.vcpus.saturating_sub(rng.below(3) as u32).max(1),
+        1 => spec.resources.memory_mib = size.memory_mib.saturating_sub(rng.below(3)).max(1),
+        2 => *spread = one_of(rng, &["host", "zone"]).into(),
+        3 => *anti_affinity = one_of(rng, &["host", "zone"]).into(),
+        _ => {}
+    }
+    if labels.is_empty() {
+        (*spread, *anti_affinity) = Default::default();
+    }
     Vm::new(VmId(u64::MAX), VmName::new("question").expect("a name"), spec.into(), like.since)
 }
 
-/// Whether the most important VM would get a whole host, unless another host makes room already.
-fn makes_room(state: &State, like: &Vm, rng: &mut Rng) -> bool {
-    let sizes: Vec<u32> = state.hosts.values().map(|host| host.spec.capacity.vcpus.max(1)).collect();
-    let Some(&vcpus) = rng.pick(&sizes) else { return true };
-    let mut spec = small_spec(like, vcpus);
-    spec.scheduling.priority = i64::MAX;
-    let vm = new_vm(spec, like);
-    let room = Room::of(state);
-    let stops =
-        |other: &Vm| host_of(other).is_some_and(|node| other.moves_to == Some(node) && !is_lost(state, node));
-    let yields = |other: &Vm| {
-        should_run(other) && other.moves_to.is_none() && other.spec.scheduling.priority < i64::MAX
-    };
-    let is_possible = !state.vms.values().any(|other| stops(other))
-        && state.hosts.keys().any(|node| room.without(*node, yields).fits(&vm, *node));
-    room.hosts_for(&vm).next().is_some() || is_possible != state.in_the_way_of(&vm).is_empty()
-}
-
-fn is_shown(state: &State, name: &VmName) -> bool {
+pub(super) fn is_shown(state: &State, name: &VmName) -> bool {
     let Some(&id) = state.hosts.keys().next() else { return true };
     let Stage { mut node, now } = Stage::voter(rehearsals::config(id), state);
     let (caller, route) = (Caller::root(id), Read::Route(Destination::Name(name.clone())));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_node::access::Caller;
+use blixard_node::access::{Caller, UserRole};
 use blixard_node::ids::NodeId;
 use blixard_node::request::{
     ClusterView, Destination, MemberView, Read, Response, VmPage, VmView, VolumeUsage, VolumeView,
@@ -20,9 +20,10 @@ const REASONS_MAX: usize = 16;
 
 /// Whether an answer shows `state`.
 pub(super) fn shows(state: &State, caller: Caller, read: &Read, response: &Response) -> bool {
-    let is_viewer = state.people.iter().any(|(_, person)| {
-        caller == Caller::Key(person.key) && person.role == blixard_node::access::UserRole::Viewer
-    });
+    let is_viewer = match caller {
+        Caller::User { role, .. } => role == UserRole::Viewer,
+        Caller::Key(key) => state.people.iter().any(|(_, it)| (it.key, it.role) == (key, UserRole::Viewer)),
+    };
     match (read, response) {
         (Read::GetVm { name }, Response::Vm { vm: view, .. }) => state
             .vms
@@ -87,6 +88,11 @@ fn shows_vm(vm: &Vm, view: &VmView, hides_payload: bool) -> bool {
         && (view.health, view.address, view.paused, rollout.map(|it| it.step))
             == (vm.health, vm.address, vm.paused, step(vm))
         && (view.id, view.generation, view.wanted, view.phase) == (vm.id, vm.generation, vm.wanted, vm.phase)
+        && (&view.name, view.deleting, view.assigned, view.since)
+            == (&vm.name, vm.deleting, vm.assigned, vm.since)
+        && (view.restarts, view.observed_generation) == (vm.restarts, vm.observed_generation)
+        && rollout.map(|it| (&it.group, it.spec.is_some()))
+            == vm.rollout.as_ref().map(|it| (&it.group, it.spec.is_some()))
         && (&view.artifact, view.last_host, view.volumes_on) == (&vm.artifact, vm.last_host, vm.volumes_on)
 }
 
@@ -119,12 +125,21 @@ fn shows_volumes(state: &State, of: Option<&VmName>, views: &[VolumeView]) -> bo
         .flat_map(|(node, all)| all.iter().map(move |kept| (&kept.vm, node, kept.bytes, kept.written)));
     let mut kept: Vec<_> = kept.filter(|(vm, ..)| of.is_none_or(|of| of == *vm)).collect();
     kept.sort_unstable();
+    let has_not_reported = |node| {
+        state
+            .hosts
+            .get(node)
+            .is_some_and(|host| host.volumes.is_none() && !host.lost && host.incarnation.0 != 0)
+    };
     let has_usage = |view: &VolumeView| match state.vms.get(&view.vm).map(|vm| (home(vm), vm)) {
         None => view.usage == VolumeUsage::Deleted,
         Some((Some(home), _)) => {
             view.usage == if home == view.node { VolumeUsage::Used } else { VolumeUsage::Old }
         }
-        Some((None, vm)) => view.usage == VolumeUsage::Unclear || keepers(state, vm) == [view.node],
+        Some((None, vm)) => {
+            let is_known = keepers(state, vm) == [view.node] && !vm.hosts.iter().any(has_not_reported);
+            view.usage == if is_known { VolumeUsage::Used } else { VolumeUsage::Unclear }
+        }
     };
     views.iter().map(|view| (&view.vm, view.node, view.bytes, view.written)).eq(kept)
         && views.iter().all(has_usage)

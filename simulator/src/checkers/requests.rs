@@ -16,7 +16,7 @@ use blixard_node::stored::Snapshot;
 
 use super::applied::StateHashes;
 use super::missing::Missing;
-use super::model::updates::next_spec;
+use super::model::updates::{has_lost_secrets, next_spec};
 use super::model::{limits, writes};
 use super::replay::Replay;
 use super::{Finding, reads};
@@ -187,7 +187,9 @@ impl Requests {
 fn may_lack_secret(write: &Write, state: Option<&State>) -> bool {
     let Write::ApplyVm { name, spec, .. } = write else { return false };
     let old = state.and_then(|state| state.vms.get(name)).map(|vm| next_spec(vm).unwrap_or(&vm.spec));
-    let old = old.filter(|old| old.hypervisor == spec.hypervisor);
+    let old = old.filter(|old| {
+        old.hypervisor == spec.hypervisor && !state.is_some_and(|it| has_lost_secrets(it, old))
+    });
     spec.secrets.names().any(|secret| {
         spec.secrets.get(secret).is_some_and(|value| value.0.is_empty())
             && old.is_none_or(|old| old.secrets.names().all(|known| known != secret))
@@ -209,7 +211,7 @@ fn wrong_backup(backup: &Snapshot, from: Revision, hashes: &StateHashes) -> Opti
 }
 
 /// A write with only the names of its secrets. The leader seals their values.
-fn without_secrets(write: &Write) -> Write {
+pub(super) fn without_secrets(write: &Write) -> Write {
     let mut write = write.clone();
     if let Write::CreateVm { spec, .. } | Write::UpdateVm { spec, .. } | Write::ApplyVm { spec, .. } =
         &mut write

@@ -1,15 +1,13 @@
 //! Roll-outs: the VMs of a group restart one at a time, the next only when the last is healthy, and none after a
 //! failure. No new spec is lost, and a running VM gets only the changes that it can follow.
 
-use blixard_node::spec::{Health, Phase, VmName, Wanted};
-use blixard_node::state::RolloutStep::{self, Cancelled, Failed, Restarting, Verifying, Waiting};
+use blixard_node::spec::{Phase, VmName, Wanted};
+use blixard_node::state::RolloutStep::{Cancelled, Failed, Restarting, Verifying, Waiting};
 use blixard_node::state::{State, Vm};
 
 use super::Finding;
-use super::model::updates::{needs_restart, next_spec, others_at, step};
+use super::model::updates::{TURN, has_failed, is_healthy, needs_restart, next_spec, others_at, step};
 use super::model::{host_of, is_lost, should_run};
-
-const TURN: [RolloutStep; 3] = [Restarting, Verifying, Failed];
 
 /// Checks the change of a VM. `applied` is the VM to which a client has given a spec in this entry.
 pub(super) fn check(
@@ -29,17 +27,6 @@ pub(super) fn check(
 /// The problem of the first rule that is broken.
 pub(super) fn first(rules: &[(bool, &'static str)]) -> Option<&'static str> {
     rules.iter().find(|(is_broken, _)| *is_broken).map(|(_, problem)| *problem)
-}
-
-fn is_healthy(vm: &Vm) -> bool {
-    let is_checked = vm.spec.health.is_some() || vm.spec.scheduling.labels.contains_key("group");
-    vm.phase == Phase::Running && (vm.health == Some(Health::Healthy) || !is_checked)
-}
-
-fn has_failed(vm: &Vm) -> bool {
-    [Phase::Failed, Phase::Exited].contains(&vm.phase)
-        || vm.health == Some(Health::Unhealthy)
-        || vm.assigned.is_some() && vm.restarts > 0
 }
 
 fn change(old: &Vm, new: &Vm, is_applied: bool) -> Option<&'static str> {

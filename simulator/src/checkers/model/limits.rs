@@ -21,7 +21,7 @@ pub(in crate::checkers) fn allow(write: &Write) -> bool {
     }
 }
 
-fn allow_spec(spec: &VmSpec) -> bool {
+pub(in crate::checkers) fn allow_spec(spec: &VmSpec) -> bool {
     let VmSpec { resources, ports, scheduling, .. } = spec;
     let uses =
         |host, protocol| ports.iter().filter(|port| (port.host, port.protocol) == (host, protocol)).count();
@@ -46,18 +46,25 @@ fn allow_spec(spec: &VmSpec) -> bool {
 
 fn allow_health(HealthCheck { check, boot_timeout, unhealthy_after }: &HealthCheck) -> bool {
     let is_port = |port: &str| port.parse::<u32>().is_ok_and(|port| (1..=65_535).contains(&port));
+    let is_url = |url: &str| {
+        url.split('/').take(1).filter_map(|server| server.split_once(':')).all(|(_, port)| is_port(port))
+    };
     (check == "ssh"
         || check == "agent"
         || check.strip_prefix("tcp:").is_some_and(is_port)
-        || check.starts_with("http://"))
+        || check.strip_prefix("http://").is_some_and(is_url))
         && check.len() <= 512
-        && !check.contains(char::is_whitespace)
+        && check.chars().all(|letter| ('!'..='~').contains(&letter))
         && [boot_timeout, unhealthy_after].iter().all(|time| (1_000..=86_400_000).contains(&time.as_millis()))
 }
 
 /// The bytes that a VM counts in the state, with the spec that it is about to get.
 pub(in crate::checkers) fn bytes_of(vm: &Vm) -> u64 {
     VM_BYTES + size(&vm.spec) + super::updates::next_spec(vm).map_or(0, |spec| size(spec))
+}
+
+pub(in crate::checkers) fn bytes_on_host(vm: &Vm) -> u64 {
+    VM_BYTES_ON_HOST + size(&vm.spec)
 }
 
 fn allow_labels(labels: &Labels) -> bool {

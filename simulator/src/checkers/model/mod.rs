@@ -3,12 +3,16 @@
 //! The model reads only the stored fields of a state. It uses no function, constant or derived field
 //! of the node, because a mistake there would then be on both sides.
 
+mod lacks;
 pub(super) mod limits;
+pub(super) mod next;
+pub(super) mod plans;
 pub(super) mod room;
 pub(super) mod updates;
 pub(super) mod writes;
 
-use blixard_node::ids::NodeId;
+use blixard_node::command::HostSpec;
+use blixard_node::ids::{Epoch, NodeId};
 use blixard_node::level::Level;
 use blixard_node::spec::{FailoverPolicy, Isolation, Phase, Wanted};
 use blixard_node::state::{State, Vm};
@@ -21,6 +25,16 @@ pub(super) fn host_of(vm: &Vm) -> Option<NodeId> {
 pub(super) fn hosts_of(vm: &Vm) -> impl Iterator<Item = NodeId> {
     let seats = [vm.assigned, vm.receiver].into_iter().flatten().map(|(node, _)| node);
     seats.chain(vm.purging.iter().copied())
+}
+
+/// The epoch under which a host runs or receives a VM.
+pub(super) fn epoch_on(vm: &Vm, node: NodeId) -> Option<Epoch> {
+    [vm.assigned, vm.receiver].into_iter().flatten().find(|(host, _)| *host == node).map(|(_, epoch)| epoch)
+}
+
+/// The feature level that a host announces.
+pub(super) fn level_of(host: &HostSpec) -> Level {
+    Level(host.labels.get("blixard.level").and_then(|level| level.parse().ok()).unwrap_or(1).max(1))
 }
 
 pub(super) fn is_lost(state: &State, node: NodeId) -> bool {

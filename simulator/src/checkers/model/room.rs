@@ -13,7 +13,7 @@ use super::{home, host_of, keepers, limits};
 /// The VMs of each host.
 #[derive(Clone, Debug)]
 pub(in crate::checkers) struct Room<'a> {
-    state: &'a State,
+    pub(super) state: &'a State,
     assigned: BTreeMap<NodeId, Vec<&'a Vm>>,
     /// The VMs that move while they run. They take room on two hosts.
     moving: Vec<(NodeId, &'a Vm)>,
@@ -70,46 +70,65 @@ impl<'a> Room<'a> {
 
     /// Whether a host can take a VM that brings its volumes along.
     pub(in crate::checkers) fn fits_with_volumes(&self, vm: &Vm, node: NodeId) -> bool {
+        self.has_room(vm, node) && self.is_apart(vm, node)
+    }
+
+    /// Whether a host can take a VM, apart from its volumes and its anti-affinity.
+    pub(super) fn has_room(&self, vm: &Vm, node: NodeId) -> bool {
         let Some(host) = self.state.hosts.get(&node) else { return false };
         let (spec, offers, used) = (&vm.spec, &host.spec, self.used(node));
         let has_label = |key: &str, value: &str| offers.labels.get(key).is_some_and(|has| has == value);
-        let is_taken = |port: &Port| {
-            let mut taken = self.taking(node).flat_map(|other| &other.spec.ports);
-            taken.any(|other| (other.host, other.protocol) == (port.host, port.protocol))
-        };
-        // The room of a VM that stops is reserved for VMs with a higher priority.
-        let reserves = |other: &&Vm| {
-            (other.moves_to, host_of(other)) == (Some(node), Some(node))
-                && other.spec.scheduling.priority >= spec.scheduling.priority
-        };
-        let bytes = |vm: &Vm| limits::VM_BYTES_ON_HOST + limits::size(&vm.spec);
-        let apart = &spec.scheduling.anti_affinity;
         !(host.lost || host.leaving || host.cordoned)
             && spec.resources.vcpus <= offers.capacity.vcpus.saturating_sub(used.vcpus)
             && spec.resources.memory_mib <= offers.capacity.memory_mib.saturating_sub(used.memory_mib)
             && has_label(&format!("hypervisor.{}", spec.hypervisor), "true")
             && spec.requires.iter().all(|(key, value)| has_label(key, value))
-            && !spec.ports.iter().any(is_taken)
-            && !(self.reserves && self.on(node).iter().any(reserves))
+            && spec.ports.iter().all(|port| self.user_of(port, node).is_none())
+            && !self.is_reserved(vm, node)
             && (self.state.level < Level::STATE_LIMITS
-                || self.taking(node).map(bytes).sum::<u64>() + bytes(vm)
-                    <= self.state.settings.host_bytes_max)
-            && (apart.is_empty() || self.neighbours(vm, node, apart) == Some(0))
+                || self.bytes(node) + limits::bytes_on_host(vm) <= self.state.settings.host_bytes_max)
             && !self.state.hosts.values().any(|host| host.awaited)
     }
 
-    /// Whether the VM finds its volumes on the host, or has none for certain.
-    fn has_volumes(&self, vm: &Vm, node: NodeId) -> bool {
-        let has_not_reported = |node| {
-            let host = self.state.hosts.get(node);
-            host.is_some_and(|host| host.volumes.is_none() && !host.lost && host.incarnation.0 != 0)
+    pub(in crate::checkers) fn bytes(&self, node: NodeId) -> u64 {
+        self.taking(node).map(limits::bytes_on_host).sum()
+    }
+
+    pub(super) fn user_of(&self, port: &Port, node: NodeId) -> Option<&'a Vm> {
+        let is_same = |other: &Port| (other.host, other.protocol) == (port.host, port.protocol);
+        self.taking(node).find(|vm| vm.spec.ports.iter().any(is_same))
+    }
+
+    /// The room of a VM that stops is reserved for VMs with a higher priority.
+    pub(super) fn is_reserved(&self, vm: &Vm, node: NodeId) -> bool {
+        let reserves = |other: &&Vm| {
+            (other.moves_to, host_of(other)) == (Some(node), Some(node))
+                && other.spec.scheduling.priority >= vm.spec.scheduling.priority
         };
+        self.reserves && self.on(node).iter().any(reserves)
+    }
+
+    pub(super) fn is_apart(&self, vm: &Vm, node: NodeId) -> bool {
+        let label = &vm.spec.scheduling.anti_affinity;
+        label.is_empty() || self.neighbours(vm, node, label) == Some(0)
+    }
+
+    /// Whether the VM finds its volumes on the host, or has none for certain.
+    pub(super) fn has_volumes(&self, vm: &Vm, node: NodeId) -> bool {
         match home(vm) {
             Some(home) => home == node,
             None if self.state.level < Level::VOLUMES => true,
-            None if vm.hosts.iter().any(has_not_reported) => false,
+            None if self.silent_host(vm).is_some() => false,
             None => keepers(self.state, vm).iter().all(|keeper| *keeper == node),
         }
+    }
+
+    /// An earlier host of the VM that has yet to report its volumes.
+    pub(super) fn silent_host(&self, vm: &Vm) -> Option<NodeId> {
+        vm.hosts.iter().copied().find(|node| {
+            let host = self.state.hosts.get(node);
+            host.is_some_and(|host| host.volumes.is_none() && !host.lost && host.incarnation.0 != 0)
+        })
     }
 
     /// The number of other VMs of the group on hosts with the same value of `label`. None if the host does not
@@ -136,7 +155,7 @@ impl<'a> Room<'a> {
                 if spread.is_empty() { 0 } else { self.neighbours(vm, *node, spread).unwrap_or(usize::MAX) };
             let offers = &self.state.hosts[node].spec;
             let free = offers.capacity.memory_mib.saturating_sub(self.used(*node).memory_mib);
-            (near, offers.is_low_on_space(), self.on(*node).len(), Reverse(free))
+            (near, offers.labels.contains_key("blixard.low-on-space"), self.on(*node).len(), Reverse(free))
         })
     }
 }

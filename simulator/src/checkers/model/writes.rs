@@ -10,7 +10,7 @@ use blixard_node::spec::{Port, VmName, VmSpec, Wanted};
 use blixard_node::state::{State, Vm};
 
 use super::room::Room;
-use super::updates::{needs_restart, next_spec, others_at, step};
+use super::updates::{group, needs_restart, next_spec, others_at, step};
 use super::{home, host_of, is_lost, is_pinned, limits, should_run};
 
 /// The answer to a write in this state, apart from its placement, its session and the caller's role.
@@ -155,13 +155,12 @@ fn apply(state: &State, vm: &Vm, spec: &Arc<VmSpec>) -> Result<(), Error> {
     refuse_if(restarts && vm.ended == Some(vm.generation), || not_stopped(vm))?;
     let bytes = limits::VM_BYTES + limits::size(spec) + if restarts { limits::size(&vm.spec) } else { 0 };
     grow(state, &vm.name, bytes.saturating_sub(limits::bytes_of(vm)))?;
-    let group = spec.scheduling.labels.get("group").map_or("", String::as_str);
     let is_blocked = match step(vm) {
         _ if !restarts => {
             host_of(vm).is_some_and(|host| vm.receiver.is_some() || !fits_in_place(state, vm, spec, host))
         }
         _ if !could_start(state, vm, spec) => true,
-        None | Some(Waiting | Cancelled) => others_at(state, vm, group, &[Failed]).next().is_some(),
+        None | Some(Waiting | Cancelled) => others_at(state, vm, group(spec), &[Failed]).next().is_some(),
         Some(_) => false,
     };
     refuse_if(is_blocked, || Error::CannotUpdate { name: vm.name.clone(), reason: String::new() })

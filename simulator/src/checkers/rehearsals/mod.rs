@@ -6,9 +6,9 @@
 mod addresses;
 mod agent;
 mod damage;
-mod joins;
 mod keys;
 mod member;
+mod requests;
 mod store;
 mod voters;
 
@@ -48,15 +48,19 @@ const STEPS_SHOWN: usize = 6;
 /// Runs a random rehearsal.
 pub(crate) fn run(rng: &mut Rng) -> Result<(), Finding> {
     let story = &mut Story::new();
-    let (property, verdict) = match rng.below(32) {
-        0 => ("secrets", keys::rehearse(rng)),
-        1 => ("addresses", addresses::rehearse(rng)),
-        2 => ("access", joins::rehearse(rng)),
+    let (property, verdict) = match rng.between(1, 40) {
+        1 => ("secrets", keys::rehearse(rng)),
+        2 => ("addresses", addresses::rehearse(rng)),
         3..6 => ("valid-messages", damage::rehearse(rng, story)),
         6..10 => ("persistence", store::rehearse(rng, story)),
         10..15 => ("membership", member::rehearse(rng, story)),
         15..23 => ("policies", agent::rehearse(rng, story)),
-        _ => ("decisions", voters::rehearse(rng, story)),
+        23..32 => ("decisions", voters::rehearse(rng, story)),
+        32..37 => return super::trials::rehearse(rng),
+        _ => {
+            return requests::rehearse(rng, story)
+                .map_err(|what| Finding::new("requests", words(&what, story)));
+        }
     };
     verdict.map_err(|what| Finding::new(property, words(what, story)))
 }

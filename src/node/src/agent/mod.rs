@@ -7,6 +7,7 @@
 
 mod directory;
 mod health;
+mod lists;
 mod live_moves;
 mod reconcile;
 mod space;

@@ -4,15 +4,11 @@
 //! later than the stop. An exit event is no proof, because it may belong to an earlier start under
 //! the same epoch. It can only cause a restart, which the hypervisor refuses while the VM is alive.
 
-use std::collections::BTreeMap;
-
 use super::live_moves::LiveMove;
 use super::vm::{LocalVm, Op, VmState};
-use super::{Agent, Assignments, LIST_EVERY};
+use super::{Agent, Assignments};
 use crate::context::Context;
-use crate::hypervisor::{
-    Done, Exit, HypervisorError, HypervisorRequest, Run, RunState, RunView, VmEvent, truncate_reason,
-};
+use crate::hypervisor::{Done, Exit, HypervisorError, HypervisorRequest, Run, VmEvent, truncate_reason};
 use crate::ids::{OpId, VmId};
 use crate::notes::VmNews;
 use crate::probes::Probe;
@@ -22,7 +18,7 @@ use crate::time::{Duration, Time};
 /// The time that a guest has to power off.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 /// A stop without a completion is repeated after this time.
-const STOP_REPEAT: Duration = Duration::from_secs(15);
+pub(super) const STOP_REPEAT: Duration = Duration::from_secs(15);
 /// A preparation or purge without a completion is repeated after this time.
 const PREPARE_REPEAT: Duration = Duration::from_secs(15);
 /// A guest that is not ready after this time is killed and started again.
@@ -270,7 +266,7 @@ impl Agent {
     }
 
     /// Forgets the current operation of a VM, so that its completion has no effect.
-    fn cancel_op(&mut self, vm: VmId) {
+    pub(super) fn cancel_op(&mut self, vm: VmId) {
         use VmState::{Preparing, Purging, Starting, Stopping};
         let state = self.vms.get(&vm).map(|local| local.state);
         if let Some(Preparing(op) | Starting(_, op) | Stopping(_, op) | Purging(op)) = state {
@@ -377,6 +373,7 @@ impl Agent {
 
     fn stopped(&mut self, id: OpId, run: Run, result: Result<Done, HypervisorError>, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
+        let knows_assignments = self.assignments == Assignments::Current;
         let Some(local) = self.waiting(run.vm, VmState::Stopping(run, id)) else { return };
         match result {
             Ok(_) => {
@@ -386,7 +383,13 @@ impl Agent {
             Err(HypervisorError::Unsupported { .. }) => {
                 ctx.hit(Probe::StopUnsupported);
                 local.no_graceful_stop = Some(run);
-                local.set_state(VmState::Running(run), now);
+                if local.must_run() || !knows_assignments {
+                    // No kill may follow, and the guest may not be ready.
+                    local.set_state(VmState::Unknown(run), now);
+                    self.list_at = now;
+                } else {
+                    local.set_state(VmState::Running(run), now);
+                }
             }
             Err(_) => {
                 local.set_state(VmState::Unknown(run), now);
@@ -396,7 +399,7 @@ impl Agent {
     }
 
     /// Counts the end of a run as a failure, if it was killed because it did not work.
-    fn count_stop(&mut self, run: Run, ctx: &mut Context<'_>) {
+    pub(super) fn count_stop(&mut self, run: Run, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         let Some(local) = self.vms.get_mut(&run.vm) else { return };
         if std::mem::take(&mut local.start_timed_out) && local.must_run() {
@@ -475,122 +478,5 @@ impl Agent {
             local.early_exit = Some((run, exit, truncate_reason(reason)));
             self.vms.insert(run.vm, local);
         }
-    }
-
-    /// Applies the hypervisor's list of runs, except to VMs with an operation newer than the
-    /// request.
-    fn take_list(&mut self, request: OpId, views: Vec<RunView>, ctx: &mut Context<'_>) {
-        let now = ctx.now.boot;
-        if self.listed {
-            self.resume_if_there_is_room(ctx);
-        }
-        self.listed = true;
-        // The answers to earlier requests are outdated.
-        self.ops.retain(|id, op| *op != Op::List || *id > request);
-        self.list_at = now + LIST_EVERY;
-        let mut by_vm: BTreeMap<VmId, Vec<RunView>> = BTreeMap::new();
-        for view in views {
-            by_vm.entry(view.run.vm).or_default().push(view);
-        }
-        let is_covered = |local: &LocalVm| local.newest_op < request;
-        let known: Vec<_> =
-            self.vms.iter().filter(|(_, local)| is_covered(local)).map(|(vm, _)| *vm).collect();
-        for vm in known {
-            match by_vm.remove(&vm) {
-                Some(views) => {
-                    self.is_listed(vm, &views, ctx);
-                    self.note_pause(vm, &views);
-                }
-                None => self.is_not_listed(vm, ctx),
-            }
-        }
-        by_vm.retain(|vm, _| !self.vms.contains_key(vm));
-        for (vm, views) in by_vm {
-            ctx.hit(Probe::Adopted);
-            let run = views[0].run;
-            let mut local = LocalVm::unassigned(VmState::Running(run), now);
-            local.unconfirmed = Some(run);
-            self.vms.insert(vm, local);
-            self.await_if_starting(&views[0], now);
-            self.note_pause(vm, &views);
-        }
-        self.reconcile(ctx);
-        if self.has_lease(now) {
-            self.extend(ctx);
-        }
-    }
-
-    /// Updates a VM that the hypervisor has listed, unless the agent's state agrees with the list
-    /// or an operation is likely to complete soon.
-    fn is_listed(&mut self, vm: VmId, views: &[RunView], ctx: &mut Context<'_>) {
-        let now = ctx.now.boot;
-        let Some(local) = self.vms.get(&vm) else { return };
-        let expected = local.run().or(local.assignment().map(|assigned| assigned.run));
-        let view = views.iter().find(|view| Some(view.run) == expected).unwrap_or(&views[0]);
-        let is_outdated = match local.state {
-            VmState::Idle | VmState::Unknown(_) | VmState::Preparing(_) | VmState::Purging(_) => true,
-            VmState::Running(run) => run != view.run,
-            VmState::Starting(..) => {
-                matches!(view.state, RunState::Running | RunState::Paused | RunState::Frozen)
-            }
-            VmState::Stopping(..) => now.since(local.state_since) >= STOP_REPEAT,
-        };
-        if !is_outdated {
-            return;
-        }
-        match local.state {
-            VmState::Idle | VmState::Preparing(_) | VmState::Purging(_) => ctx.hit(Probe::Adopted),
-            VmState::Starting(..) => ctx.hit(Probe::CompletionLost),
-            VmState::Stopping(..) => {
-                ctx.hit(Probe::CompletionLost);
-                ctx.hit(Probe::StopRepeated);
-            }
-            VmState::Running(_) | VmState::Unknown(_) => {}
-        }
-        self.cancel_op(vm);
-        if let Some(local) = self.vms.get_mut(&vm) {
-            local.unconfirmed = Some(view.run);
-            if view.state != RunState::Starting {
-                local.adopt(view.run, now);
-            }
-        }
-        self.await_if_starting(view, now);
-        self.urgent = true;
-    }
-
-    /// Waits for a listed run whose guest is not ready yet, as for one that this process has started.
-    /// No completion comes, so only lists tell more.
-    fn await_if_starting(&mut self, view: &RunView, now: Time) {
-        let Some(local) = self.vms.get_mut(&view.run.vm).filter(|_| view.state == RunState::Starting) else {
-            return;
-        };
-        self.next_op += 1;
-        self.ops.insert(OpId(self.next_op), Op::Start(view.run));
-        local.set_state(VmState::Starting(view.run, OpId(self.next_op)), now);
-        self.list_at = now + RETRY_AFTER;
-    }
-
-    /// Updates a VM that is missing in the hypervisor's list: none of its runs is alive.
-    fn is_not_listed(&mut self, vm: VmId, ctx: &mut Context<'_>) {
-        let now = ctx.now.boot;
-        let Some(state) = self.vms.get(&vm).map(|local| local.state) else { return };
-        match state {
-            VmState::Idle | VmState::Preparing(_) | VmState::Purging(_) => return,
-            VmState::Running(_) | VmState::Unknown(_) => ctx.hit(Probe::ExitFoundByList),
-            VmState::Starting(..) | VmState::Stopping(..) => ctx.hit(Probe::CompletionLost),
-        }
-        self.cancel_op(vm);
-        self.urgent = true;
-        let Some(local) = self.vms.get_mut(&vm) else { return };
-        if let Some(run) = local.stopping() {
-            match state {
-                // A kill follows, to be sure.
-                VmState::Unknown(_) => local.set_state(VmState::Idle, now),
-                _ => local.stop_completed(run, now),
-            }
-            return self.count_stop(run, ctx);
-        }
-        local.tell(VmNews::Ended("its hypervisor no longer lists it".into()), ctx);
-        local.exited(Exit::Crashed, "", now);
     }
 }

@@ -71,6 +71,12 @@ impl Keyring {
         self.copies.iter().any(|copy| copy.reader.node == node)
     }
 
+    /// Whether the key of sealed secrets was lost in a restore.
+    pub(crate) fn has_lost(&self, secrets: &Secrets) -> bool {
+        let Secrets::Sealed { key, .. } = secrets else { return false };
+        (1..).zip(&self.earlier).any(|(number, sealed)| number >= *key && sealed.0.is_empty())
+    }
+
     /// Opens the keyring with the private key of a reader.
     #[must_use]
     pub fn open(&self, node: NodeId, own: &PrivateKey) -> Option<OpenKeyring> {

@@ -340,7 +340,7 @@ fn refusal_for_a_level_does_not_count_towards_a_removal() {
         agent.run(INSTANT).deliver(1, refused(Some(level))).run(SECOND + INSTANT);
         let asked = *agent.join_targets().last().expect("it asks again");
         assert_ne!(asked, 1);
-        agent.deliver(asked, refused(None)).run(AT_ONCE);
+        agent.deliver(asked, refused(None)).run(millis(20));
         assert_eq!(agent.events, [], "{level}");
     }
 }

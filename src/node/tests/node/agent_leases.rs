@@ -336,7 +336,7 @@ fn host_lists_its_vms_each_second_until_the_first_answer_and_then_every_10_s() {
     let mut agent = TestAgent::open();
     agent.run(millis(3_500));
     assert_eq!(agent.lists.len(), 4);
-    agent.complete_last_list(vec![running(1, 1)]);
+    agent.complete_last_list(Vec::new());
     let answered = agent.now;
     agent.run(secs(25));
     let later: Vec<Duration> = agent.lists[4..].iter().map(|(at, _)| at.since(answered)).collect();

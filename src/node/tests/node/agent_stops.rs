@@ -311,3 +311,23 @@ fn adopted_vm_that_is_not_ready_in_time_is_killed() {
     agent.assign(vec![to_run(1, 1)]).run(secs(50)).expect_requests([]).expect_phase(Phase::Starting);
     agent.run(secs(13)).expect_requests(["kill 1/1"]);
 }
+
+#[test]
+fn adopted_vm_is_reported_as_soon_as_it_is_ready() {
+    let before = TestAgent::starting();
+    let mut agent = TestAgent::reopen(before.disk, before.now, 2);
+    agent.leader = Some(NodeId(1));
+    agent.set_running([RunView { state: RunState::Starting, ..running(1, 1) }]);
+    agent.assign(vec![to_run(1, 1)]).run(secs(55)).set_running([running(1, 1)]);
+    agent.run(secs(2)).expect_phase(Phase::Running).run(secs(10)).expect_requests([]);
+}
+
+#[test]
+fn refused_stop_does_not_make_a_guest_ready() {
+    let mut agent = TestAgent::starting();
+    agent.set_running([RunView { state: RunState::Starting, ..running(1, 1) }]);
+    agent.assign(vec![to_stop(1, 1)]).expect_requests(["stop 1/1"]);
+    agent.assign(vec![at_generation(3, to_run(1, 1))]);
+    agent.complete(Err(HypervisorError::Unsupported { what: "ask".into() }));
+    agent.run(secs(2)).expect_phase(Phase::Starting);
+}

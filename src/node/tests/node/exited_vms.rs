@@ -101,6 +101,16 @@ fn vm_that_exits_without_a_lease_follows_its_restart_policy() {
     assert!(!requests.iter().any(|request| request.starts_with("start")), "{requests:?}");
 }
 
+#[test]
+fn pinned_vm_that_vanishes_without_a_lease_follows_its_restart_policy() {
+    let job = Assignment { pinned: true, ..to_run_with_policy(RestartPolicy::Never) };
+    let mut agent = TestAgent::running(job.clone());
+    agent.leader = None;
+    agent.run(TTL + SECOND).set_running([]).run(secs(11));
+    agent.leader = Some(NodeId(1));
+    agent.assign(vec![job]).run(secs(20)).expect_phase(Phase::Exited);
+}
+
 /// The state after the host of an exited VM was lost.
 #[test]
 fn leader_finds_a_host_for_an_exited_vm_without_one() {

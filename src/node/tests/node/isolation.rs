@@ -3,7 +3,7 @@
 use blixard_node::hypervisor::NO_DEADLINE;
 use blixard_node::spec::Isolation;
 
-use crate::agent_fixture::{TTL, TestAgent, run, to_run};
+use crate::agent_fixture::{TTL, TestAgent, run, running, to_run};
 use crate::prelude::*;
 use crate::state_fixture::{TestState, generation_of, host};
 
@@ -110,6 +110,19 @@ fn frozen_vm_with_the_policy_stop_starts_again() {
     agent.assign(vec![assignment]).run(secs(5)).expect_requests(["kill 1/1"]);
     assert_eq!(agent.extensions, []);
     agent.set_running([]).complete(Ok(Done::Stopped)).run(secs(1)).expect_requests(["start 1/1"]);
+}
+
+#[test]
+fn restarted_daemon_notices_a_freeze_before_its_first_lease() {
+    let restarts = Arc::new(VmSpec { on_isolation: Some(Isolation::Stop), ..spec() });
+    let assignment = Assignment { spec: Some(restarts), ..to_run(1, 1) };
+    let before = TestAgent::running(assignment.clone());
+    let mut agent = TestAgent::reopen(before.disk, before.now, 2);
+    agent.set_running([running(1, 1)]).run(secs(3));
+    agent.set_running([RunView { state: RunState::Frozen, ..running(1, 1) }]).run(secs(2));
+    agent.leader = Some(NodeId(1));
+    agent.assign(vec![assignment]).run(secs(5)).expect_requests(["kill 1/1"]);
+    assert_eq!(agent.extensions, []);
 }
 
 #[test]

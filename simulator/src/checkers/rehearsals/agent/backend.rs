@@ -8,7 +8,7 @@ use blixard_node::input::Input;
 use blixard_node::time::{Duration, Time};
 
 use super::vm::Vm;
-use super::{Answer, Event, Play, any};
+use super::{Answer, Event, Play, any, secs};
 
 pub(super) struct Guest {
     pub(super) run: Run,
@@ -48,7 +48,11 @@ impl Play<'_> {
 
     fn answer(&mut self, op: OpId, result: Answer) {
         for _ in 0..if self.goes_wrong() { self.rng.below(3) } else { 1 } {
-            let wait = if self.goes_wrong() { self.delay() } else { Duration::ZERO };
+            let wait = match result {
+                Err(_) if self.rng.ratio(1, 4) => secs(any(self.rng, [3, 13])),
+                _ if self.goes_wrong() => self.delay(),
+                _ => Duration::ZERO,
+            };
             self.after(wait, Event::Input(Input::HypervisorDone { op, result: result.clone() }));
         }
     }
@@ -56,7 +60,7 @@ impl Play<'_> {
     fn end(&mut self, at: usize, exit: Exit) -> Option<()> {
         let (run, reason) = (self.vms[at].guest.take()?.run, self.reason());
         let event = Event::Input(Input::HypervisorEvent { run, event: VmEvent::Exited { exit, reason } });
-        if self.goes_wrong() {
+        if self.goes_wrong() || self.host.lease.is_none() && self.rng.ratio(1, 3) {
             let known = &mut self.vms[at].known;
             known.vanished = (known.is_sure() && exit != Exit::DeadlinePassed).then_some(run);
             known.doubt();
@@ -89,7 +93,8 @@ impl Play<'_> {
     }
 
     pub(super) fn execute(&mut self, op: OpId, order: &Order) {
-        let (now, fails) = (self.now(), self.goes_wrong());
+        let hangs = matches!(order, Order::Stop { run, .. } | Order::Kill { run } if self.vms[run.vm.0 as usize - 1].hangs);
+        let (now, fails) = (self.now(), self.goes_wrong() || hangs && self.rng.ratio(1, 2));
         let reason = if fails { self.reason() } else { String::new() };
         let result = match order {
             Order::List if fails => Some(Err(Error::Uncertain { reason })),
@@ -108,7 +113,8 @@ impl Play<'_> {
 
     /// Returns the answer, unless the operation takes time.
     fn operate(&mut self, op: OpId, order: &Order, run: Run, failure: Option<String>) -> Option<Answer> {
-        let (at, wait, toss) = (run.vm.0 as usize - 1, self.delay(), self.rng.ratio(1, 2));
+        let (at, toss) = (run.vm.0 as usize - 1, self.rng.ratio(1, 2));
+        let wait = if self.vms[at].hangs { secs(any(self.rng, [13, 55, 200])) } else { self.delay() };
         let vm = &mut self.vms[at];
         let guest = vm.guest.as_mut().filter(|guest| guest.run == run);
         match (order, guest, failure) {

@@ -27,7 +27,7 @@ impl Play<'_> {
         for ((verdict, due, takes), since) in self.vms.iter().filter_map(|vm| vm.known.duty) {
             rules(&[(now > due.max(since) + takes, verdict)])?;
         }
-        let every = if self.host.listed.is_some() { LIST_EVERY } else { secs(1) };
+        let every = if self.host.listed.is_some() && !self.host.must_watch { LIST_EVERY } else { secs(1) };
         rules(&[(now > self.host.list_time + every + secs(1), "does not ask its hypervisor for a list")])
     }
 
@@ -42,7 +42,7 @@ impl Play<'_> {
     fn duty(&self, vm: &Vm) -> Option<Duty> {
         let known = &vm.known;
         let at_once = |verdict| Some((verdict, Time(0), AT_ONCE));
-        if !known.has_lease || !known.is_informed || known.awaits_exit.is_some() {
+        if !known.has_lease || !known.is_informed && vm.booting().is_none() || known.awaits_exit.is_some() {
             let is_held =
                 known.runs_on && known.is_sure() && known.pause == Some(Cause::Space) && known.is_alone();
             let has_room = is_held && vm.is(RunState::Paused) && self.host.room == Some(Room::Plenty);
@@ -54,10 +54,10 @@ impl Play<'_> {
             return at_once("does not pass its lease on to a VM");
         }
         let told = known.wanted().filter(|_| vm.is_in_place() && known.must_restart() != Fact::Yes);
-        match (known.pending, told) {
-            (Some(Pending { work: Work::Stop, .. }), _) => None,
+        match (known.pending.map(|pending| pending.since).or(vm.booting()), told) {
+            _ if known.awaits(Work::Stop) => None,
             (_, None) => at_once("does not end a run"),
-            (Some(Pending { since, .. }), Some(told)) => {
+            (Some(since), Some(told)) => {
                 (!told.receives).then_some(("waits too long for a start", since + MINUTE, SOON))
             }
             (None, Some(told)) => self.duty_for_guest(vm, told),
@@ -95,14 +95,7 @@ impl Play<'_> {
         let retry = known.retry.1.max(known.busy_until);
         let must_purge = told.purge && vm.has_data;
         let must_run = known.wanted().is_some() && known.ended == Fact::No && told.sends_to.is_none();
-        let is_stopping = |other: &&Vm| other.known.awaits(Work::Stop) || !other.known.is_informed;
-        let last_stop = self
-            .vms
-            .iter()
-            .filter(is_stopping)
-            .filter_map(|other| other.known.stops)
-            .map(|stops| stops.1)
-            .max();
+        let last_stop = self.vms.iter().filter_map(Vm::old_run_ends_since).max();
         let due = last_stop.map_or(Time(0), |stop| stop + REPEAT + SOON).max(retry);
         match known.pending {
             Some(Pending { work, since, .. }) => (must_run && work == Work::Prepare
@@ -150,10 +143,16 @@ impl Play<'_> {
 }
 
 impl Vm {
+    /// Since when the host has tried to end a run that is no longer assigned.
+    fn old_run_ends_since(&self) -> Option<Time> {
+        let (run, since) = self.known.ending?;
+        self.known.assigned().is_none_or(|told| told.run != run).then_some(since)
+    }
+
     /// Whether only a list can tell the host if it has started a run that is no longer assigned.
     fn may_hide_old_run(&self) -> bool {
         let known = &self.known;
-        let is_open = !known.is_informed && known.last_op.is_some() && known.stops.is_none();
+        let is_open = !known.is_informed && known.last_op.is_some() && known.first_stop.is_none();
         is_open && !self.starts.is_empty() && !self.is_last_start_assigned()
     }
 

@@ -78,8 +78,10 @@ pub(super) struct Known {
     pub(super) failing_since: Option<Time>,
     /// The current kill counts as a failure.
     pub(super) blamed: Fact,
-    /// The first and the last attempt to end the run.
-    pub(super) stops: Option<(Time, Time)>,
+    /// The first attempt to end the run.
+    pub(super) first_stop: Option<Time>,
+    /// The run that the host tries to end, and the first attempt since the last confirmed end.
+    pub(super) ending: Option<(Run, Time)>,
     pub(super) cannot_stop: Option<(Run, Fact)>,
     pub(super) up_since: Option<Time>,
     /// Since when lists have shown a start that the host does not wait for.
@@ -180,6 +182,7 @@ impl Known {
             *transfer = Transfer::Over(if result.is_ok() { now + secs(5) } else { now });
         }
         let Some(Pending { work, .. }) = self.pending.take_if(|pending| pending.op == op) else { return };
+        self.ending.take_if(|_| result.is_ok());
         let pinned = self.assigned().and_then(|told| told.artifact.as_ref());
         match (work, result) {
             (Work::Prepare, _) if self.wanted().is_none() => {
@@ -198,7 +201,7 @@ impl Known {
             (Work::Start, Err(Error::DeadlinePassed)) => self.retry = (now, now + secs(1)),
             (Work::Start | Work::Stop, Err(Error::Uncertain { .. })) => self.doubt(),
             (Work::Stop, Err(_)) => {
-                self.cannot_stop = self.told.as_ref().map(|told| (told.run, Fact::Yes));
+                self.cannot_stop = self.ending.map(|(run, _)| (run, Fact::Yes));
                 self.doubt();
             }
             (Work::Stop, Ok(_)) if self.blamed != Fact::No => {

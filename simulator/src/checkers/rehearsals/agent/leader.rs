@@ -182,7 +182,8 @@ impl Play<'_> {
             let plans = self.vms.iter().filter(|vm| vm.is_placed).map(|vm| &vm.plan);
             plans.map(|plan| shortened(plan, if had_lease { &beat.reports } else { &[] })).collect()
         });
-        self.host.lease = Some(beat.sent + self.ttl);
+        self.host.lease = self.host.lease.max(Some(beat.sent + self.ttl));
+        (self.host.kill_grace, self.host.was_served) = (self.kill_grace, true);
         let ack = HeartbeatAck {
             nonce: beat.nonce,
             sent: beat.sent,
@@ -190,7 +191,7 @@ impl Play<'_> {
             revision: Revision(self.revision),
             assignments,
             members: Vec::new(),
-            kill_grace: secs(1),
+            kill_grace: self.kill_grace,
             level: Some(Level::NEWEST),
             volumes: Some(self.recorded.hash()),
         };

@@ -21,11 +21,11 @@ use blixard_node::time::{Duration, Time};
 
 use super::{Stage, Story, Verdict, heartbeat};
 use disks::Room;
-use known::Known;
+use known::{Known, Work};
 use vm::Vm;
 
 const STEPS: usize = 32;
-const STEP_KINDS: u64 = 23;
+const STEP_KINDS: u64 = 26;
 const PAUSES_MS: [u64; 10] = [0, 0, 30, 300, 1_500, 3_000, 5_000, 12_000, 20_000, 70_000];
 
 type Answer = Result<Done, HypervisorError>;
@@ -48,6 +48,7 @@ struct Play<'a> {
     /// So many of 16 operations go wrong.
     faults: u64,
     ttl: Duration,
+    kill_grace: Duration,
     silent_until: Time,
     revision: u64,
     recorded: VolumeList,
@@ -63,6 +64,12 @@ struct Host {
     listed: Option<OpId>,
     /// The time of its last request for a list, or of the last answer.
     list_time: Time,
+    /// Its newest request for a list.
+    asked: Option<OpId>,
+    /// The answer showed a run whose start or freeze only further lists can show.
+    must_watch: bool,
+    kill_grace: Duration,
+    was_served: bool,
     /// The room for volumes in the last measurement.
     room: Option<Room>,
     is_low: bool,
@@ -77,6 +84,7 @@ pub(super) fn rehearse(rng: &mut Rng, story: &mut Story) -> Verdict {
         host: Host::default(),
         faults: any(rng, [0, 1, 2, 5]),
         ttl: secs(any(rng, [4, 8, 8])),
+        kill_grace: secs(1),
         silent_until: Time(0),
         revision: 1,
         recorded: VolumeList::default(),
@@ -119,10 +127,12 @@ impl Play<'_> {
                 self.direct(at, 2).and_then(|_| self.direct(at, 0))?;
                 "a VM that has ended is taken from the host, and assigned again"
             }
+            _ if self.vms[at].known.runs_on && self.rng.ratio(1, 3) => return self.crash(at),
+            _ if self.vms[at].known.awaits(Work::Stop) && self.rng.ratio(1, 4) => return self.direct(at, 0),
             0..11 => return self.direct(at, kind),
             11..14 => return self.crash(at),
             14 | 20 => {
-                self.silent_until = self.now() + secs(self.rng.between(1, 20));
+                self.silent_until = self.now() + secs(self.rng.between(1, 20) * any(self.rng, [1, 1, 3]));
                 "the leader is silent for a while"
             }
             15 | 21 => {
@@ -137,6 +147,14 @@ impl Play<'_> {
             18 => {
                 self.vms[at].is_greedy ^= true;
                 "a guest begins or ceases to fill the disk"
+            }
+            23 | 24 => {
+                self.vms[at].hangs ^= true;
+                "the starts and stops of a guest begin or cease to hang"
+            }
+            25 => {
+                (self.ttl, self.kill_grace) = (secs(any(self.rng, [2, 4, 8])), secs(self.rng.between(1, 9)));
+                "the settings of the cluster change"
             }
             _ => {
                 self.room = any(self.rng, [Room::Plenty, Room::Low, Room::NearlyFull]);
@@ -211,6 +229,9 @@ impl Play<'_> {
                 for vm in &mut self.vms {
                     vm.listed(*op, views.iter().find(|view| view.run.vm == vm.plan.run.vm), now);
                 }
+                let may_freeze = !self.host.was_served && !views.is_empty();
+                let is_needed = may_freeze || self.vms.iter().any(|vm| vm.booting().is_some());
+                self.host.must_watch = is_needed && self.host.asked == Some(*op);
             }
             Input::HypervisorDone { op, result } => {
                 self.vms.iter_mut().for_each(|vm| vm.known.answered(*op, result, now));

@@ -22,10 +22,11 @@ impl Play<'_> {
     pub(super) fn judge(&mut self, op: OpId, order: &Order, is_measurement: bool) -> Verdict {
         let now = self.now();
         let Some(run) = subject(order) else {
-            if let Order::Extend { runs, deadline, .. } = order {
+            if let Order::Extend { runs, deadline, kill_grace } = order {
+                rules(&[(*kill_grace != self.host.kill_grace, "does not pass the cluster's kill grace on")])?;
                 return runs.iter().try_for_each(|run| self.judge_extension(*run, *deadline));
             }
-            self.host.list_time = now;
+            (self.host.list_time, self.host.asked, self.host.must_watch) = (now, Some(op), false);
             return Ok(());
         };
         let at = run.vm.0 as usize - 1;
@@ -140,7 +141,7 @@ impl Vm {
     }
 
     fn takes_place(&self, now: Time) -> bool {
-        let is_recent = self.known.stops.is_none_or(|(first, _)| now.since(first) < REPEAT);
+        let is_recent = self.known.first_stop.is_none_or(|first| now.since(first) < REPEAT);
         self.guest.is_some() && !self.is_in_place() && is_recent
     }
 
@@ -193,21 +194,24 @@ impl Vm {
             Order::Purge { .. } => Work::Purge,
             Order::Start { .. } | Order::Receive { .. } => {
                 (known.ended, known.froze, known.sick, known.blamed) = Default::default();
-                (known.has_passed, known.failing_since, known.stops, known.up_since) = Default::default();
+                (known.has_passed, known.failing_since, known.first_stop, known.up_since) =
+                    Default::default();
+                (known.ending, known.booting) = (None, None);
                 self.starts.extend(subject(order));
                 Work::Start
             }
             Order::Stop { .. } | Order::Kill { .. } => {
-                let is_certain =
-                    known.stops.is_none() && known.wanted().is_some() && known.must_restart() == Fact::No;
+                let is_certain = known.first_stop.is_none()
+                    && known.wanted().is_some()
+                    && known.must_restart() == Fact::No;
                 let sick = sick.max(known.booting.take().map_or(Fact::No, |_| Fact::Maybe));
                 let blamed = known.blamed.max(if is_unready { Fact::Yes } else { sick });
                 known.blamed = if is_certain { blamed } else { blamed.min(Fact::Maybe) };
                 if known.blamed == Fact::Yes && !is_unready {
                     known.worked_until(known.failing_since.unwrap_or(now));
                 }
-                (known.stops, known.sick) =
-                    (Some((known.stops.map_or(now, |stops| stops.0), now)), Fact::Maybe);
+                (known.first_stop, known.sick) = (known.first_stop.or(Some(now)), Fact::Maybe);
+                known.ending = subject(order).map(|run| (run, known.ending.map_or(now, |(_, since)| since)));
                 Work::Stop
             }
             Order::Send { epoch, .. } => return known.moving = Some((*epoch, Transfer::Running(op, now))),

@@ -24,6 +24,8 @@ pub(super) struct Vm {
     pub(super) bytes: u64,
     pub(super) is_broken: bool,
     pub(super) is_greedy: bool,
+    /// Its starts and stops take very long, or fail.
+    pub(super) hangs: bool,
     pub(super) known: Known,
 }
 
@@ -44,6 +46,7 @@ impl Vm {
             bytes,
             is_broken,
             is_greedy,
+            hangs: false,
             known,
         }
     }
@@ -57,6 +60,11 @@ impl Vm {
     /// Whether the last order to start was for the run that is assigned now.
     pub(super) fn is_last_start_assigned(&self) -> bool {
         self.known.assigned().is_some_and(|told| self.starts.last() == Some(&told.run))
+    }
+
+    /// Since when the host has waited for a guest that only a list has shown to be starting.
+    pub(super) fn booting(&self) -> Option<Time> {
+        self.known.booting.filter(|_| self.is(RunState::Starting) && self.known.pending.is_none())
     }
 
     /// The host gets the plan.
@@ -74,6 +82,7 @@ impl Vm {
         }
         if !self.is_placed {
             known.abandon();
+            known.exit = None;
         }
         if same.is_none_or(|old| new.continues.unwrap_or(new.generation) > old.generation) {
             known.ended = Fact::No;
@@ -112,7 +121,12 @@ impl Vm {
         if !known.awaits(Work::Stop) {
             known.worked_until(now);
             known.pending.take_if(|pending| pending.work == Work::Start);
-            known.apply_policy(run, exit, if known.stops.is_none() { Fact::Yes } else { Fact::Maybe }, now);
+            known.apply_policy(
+                run,
+                exit,
+                if known.first_stop.is_none() { Fact::Yes } else { Fact::Maybe },
+                now,
+            );
             (known.pause, known.moving) = (None, None);
         }
     }
@@ -146,12 +160,16 @@ impl Vm {
         } else if is_newest && state != Some(RunState::Starting) {
             known.booting = None;
         }
+        known.ending.take_if(|_| is_newest && state.is_none());
         if !is_newest || known.is_informed {
             return;
         }
         let vanished = known.vanished.take_if(|_| state.is_none());
-        if let Some(told) = known.told.as_ref().filter(|_| state.is_none() && known.has_lease) {
-            let fact = if vanished == Some(told.run) { Fact::Yes } else { Fact::Maybe };
+        // Without a lease, a VM that is not pinned may have been killed at its deadline.
+        let counts = |told: &&Assignment| known.has_lease || told.pinned && known.exit.is_none();
+        if let Some(told) = known.told.as_ref().filter(|told| state.is_none() && counts(told)) {
+            let is_certain = vanished == Some(told.run) && (known.has_lease || known.runs_on);
+            let fact = if is_certain { Fact::Yes } else { Fact::Maybe };
             known.failures.0 = 0;
             known.apply_policy(told.run, Exit::Crashed, fact, now);
         }

@@ -207,7 +207,7 @@ impl<'a> Scene<'a> {
                 has(members, INVENTED)
                     && members.iter().any(|member| member.node != INVENTED && !has(&self.told, member.node))
             }
-            Body::Refused { .. } => {
+            Body::Refused { below: None, .. } => {
                 message.from == FAULTY
                     && self.refusals == Refusals::Faulty
                     && !self.cluster.has_removed

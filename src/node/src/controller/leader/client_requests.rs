@@ -103,11 +103,13 @@ impl Leader<'_> {
         }
     }
 
-    /// The error for an update that keeps a secret which its VM does not have. The VM would get an empty one.
+    /// The error for an update that keeps a secret which its VM does not have, or whose key is lost. The VM would
+    /// get an empty one.
     fn nothing_to_keep(&self, write: &Write) -> Option<RequestError> {
         let Write::ApplyVm { name, spec: new, .. } = write else { return None };
         let vm = self.state.vm(name).filter(|_| !self.has_proposed_spec_of(name))?;
         let old = [vm.newest_spec(), &vm.spec].into_iter().find(|old| old.hypervisor == new.hypervisor);
+        let old = old.filter(|old| !self.state.keyring.has_lost(&old.secrets));
         let is_new = |secret: &&str| old.is_none_or(|old| old.secrets.names().all(|known| known != *secret));
         let secret = new.secrets.kept().find(is_new)?;
         let reason = format!("it has no secret {secret:?} to keep: give the file with its value");

@@ -3,6 +3,12 @@
 //! A client can send any write at any time, and a leader's decision may be outdated when it is applied. The workload
 //! meets few of these pairs of a situation and a command. Trials change nothing in the run.
 
+mod commands;
+mod exact;
+mod rehearsal;
+mod reports;
+pub(super) mod specs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,18 +16,19 @@ use blixard_node::access::{Caller, UserRole};
 use blixard_node::codec::{decode_state, encode_state};
 use blixard_node::command::{Action, Command, Placement, VmPlacement};
 use blixard_node::error::RequestError;
-use blixard_node::hypervisor::{Run, VmReport};
 use blixard_node::ids::{ClientId, NodeId, RequestId, Revision};
 use blixard_node::key::Key;
 use blixard_node::level::Level;
 use blixard_node::request::{Consistency, Read, Request, Write};
 use blixard_node::rng::Rng;
 use blixard_node::secrets::{Keyring, Secrets};
-use blixard_node::spec::{Isolation, Phase, VmSpec, Wanted};
+use blixard_node::spec::{Isolation, VmSpec, Wanted};
 use blixard_node::state::apply::fingerprint;
 use blixard_node::state::hash::hash_of;
 use blixard_node::state::sessions::Answer;
 use blixard_node::state::{State, Vm};
+
+pub(super) use rehearsal::rehearse;
 
 use super::model::updates::{next_spec, step};
 use super::model::{home, host_of, hosts_of, is_lost, should_run, stays, writes};
@@ -100,7 +107,9 @@ impl Trials {
             }
             _ => None,
         };
-        let answer = state.apply(Revision(state.revision.0 + 1), command).answer;
+        let answer = exact::apply(state, command).map_err(|what| {
+            Finding::new("transitions", format!("a command ({}) gives {what}", transitions::words(command)))
+        })?;
         transitions::check(&earlier, state, command, answer.as_ref())?;
         effects::check(&before, state, command, answer.as_ref())?;
         placement::check(state, state.revision, &seats)?;
@@ -110,24 +119,24 @@ impl Trials {
                 |why| Finding::new("answers", format!("the write ({}) {why}", transitions::words(command)));
             answers::check(state, write, &expected, &answer).map_err(wrong)?;
         }
-        // A panic would end the run at once, and count against the node that had the last turn.
-        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.check())).is_err() {
-            return Err(Finding::new("panic", "the state breaks an invariant of the node".into()));
-        }
+        keeps_invariants(state)?;
         // Hosts are seldom in the state that only an operator's word gives them.
         if state.hosts.values().any(|host| host.off) { survives_snapshot(state) } else { Ok(()) }
     }
+}
+
+/// A panic would end the run at once, and count against the node that had the last turn.
+fn keeps_invariants(state: &State) -> Result<(), Finding> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.check()))
+        .map_err(|_| Finding::new("panic", "the state breaks an invariant of the node".into()))
 }
 
 /// A VM that is to stop must leave its host when that host confirms the stop. Nothing else would end the wait.
 fn stop_frees_host(mut state: State, Vm { name, since, .. }: &Vm) -> Result<(), Finding> {
     let stops = |vm: &&Arc<Vm>| vm.wanted == Wanted::Stopped || vm.moves_to.is_some();
     let Some(vm) = state.vms.get(name).filter(stops).cloned() else { return Ok(()) };
-    let Some((node, epoch)) = vm.assigned.filter(|(node, _)| !is_lost(&state, *node)) else { return Ok(()) };
-    let (run, generation, phase) = (Run { vm: vm.id, epoch }, vm.generation, Phase::Stopped);
-    let report =
-        VmReport { run, generation, phase, reason: String::new(), restarts: 0, artifact: None, health: None };
-    let action = Action::Report { node, reports: vec![report] };
+    let Some(node) = host_of(&vm).filter(|node| !is_lost(&state, *node)) else { return Ok(()) };
+    let action = Action::Report { node, reports: vec![reports::obedient(&vm, node)] };
     state.apply(Revision(state.revision.0 + 1), &Command { at: *since, by: None, action });
     if state.vms.get(name).and_then(|vm| host_of(vm)).is_none() {
         return Ok(());

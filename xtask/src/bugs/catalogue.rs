@@ -223,7 +223,8 @@ mod tests {
             // The bugs from reports, and those that look for gaps, were written without knowledge of the checkers.
             let needs_property = bug.test.is_none()
                 && bug.source.is_none()
-                && !["gaps", "third", "fourth", "fifth", "sixth", "seventh"].contains(&&*bug.area);
+                && !["gaps", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth"]
+                    .contains(&&*bug.area);
             assert!(bug.breaks.is_empty() != needs_property, "{} is shown by nothing", bug.name);
             let twin = bugs[..place].iter().find(|other| other.name == bug.name || other.wrong == bug.wrong);
             assert_eq!(twin, None, "{} is listed twice", bug.name);

@@ -59,8 +59,9 @@ impl Controller {
 impl Leader<'_> {
     /// Does what is due.
     pub(super) fn advance(&mut self, ctx: &mut Context<'_>) {
-        self.begin_confirmation(ctx);
+        // The refusal of a retry needs a confirmation.
         self.retry_writes(ctx);
+        self.begin_confirmation(ctx);
         self.maintain(ctx);
     }
 

@@ -85,10 +85,6 @@ impl Cluster {
         match &message.body {
             Body::Raft(raft) if is_answer && Some(raft.term) == term => {
                 self.terms[to].answered[place(message.from)] = self.now;
-                // A confirmation may grant the leader a lease that comes too late for its agent.
-                if type_of(&message) == Some(HEARTBEAT_RESPONSE) {
-                    self.terms[to].granted[to] = self.now;
-                }
             }
             // A refused vote does not say when its sender last followed a leader.
             Body::Raft(raft) if raft.reject && type_of(&message) == Some(VOTE) => self.led_until = self.now,

@@ -28,7 +28,7 @@ pub(super) struct Term {
     pub(super) transferred: Time,
     /// The newest lease of each host has begun before this time.
     pub(super) granted: [Time; HOSTS_MAX],
-    /// When each host was last lost, about to be lost, or no member.
+    /// When each host was last lost, about to be lost or to return, or no member.
     absent: [Time; HOSTS_MAX],
     /// When each host has last answered in Raft.
     pub(super) answered: [Time; HOSTS_MAX],
@@ -56,9 +56,10 @@ impl Cluster {
         let wait = wait(&state.settings);
         let free = (notes.elected + Duration(wait.0 / 2)).max(notes.transferred + TIMEOUT);
         for (other, id) in (1..=self.hosts.len() as u64).map(NodeId).enumerate() {
-            let is_loss = |action: &Action| matches!(action, Action::MarkHostLost { node } if *node == id);
+            // Two leaders may have proposed its return. The wait begins with the second entry.
+            let is_about_it = |action: &Action| matches!(action, Action::MarkHostLost { node } | Action::MarkHostAvailable { node } if *node == id);
             let is_pending =
-                view.applied < view.last_index && self.ledger.after(view.term, view.applied).any(is_loss);
+                view.applied < view.last_index && self.ledger.after(view.term, view.applied).any(is_about_it);
             if is_pending || state.hosts.get(&id).is_none_or(|host| host.lost) {
                 notes.absent[other] = now;
             }

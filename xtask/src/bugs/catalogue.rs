@@ -64,6 +64,9 @@ pub(super) struct Edit {
 pub(super) struct Explanation {
     /// Shipped scenario that shows the violation.
     pub(super) scenario: String,
+    /// First seed to try, if earlier ones violate the property in another way.
+    #[serde(default)]
+    pub(super) from: u64,
     /// Properties whose violation is explained.
     pub(super) breaks: Vec<String>,
     /// Expected words, in this order.

@@ -1,6 +1,5 @@
 //! The trial of one bug: the search, the check of its explanation, and the shrinking.
 
-use std::ops::Range;
 use std::path::PathBuf;
 
 use super::catalogue::{Bug, Explanation};
@@ -10,8 +9,8 @@ use super::simulator::{Shrunk, Simulator};
 /// Distance between the first seeds of two ranges.
 const APART: u64 = 100_000;
 
-/// Seeds that are searched for a run to explain.
-const EXPLAINED_SEEDS: Range<u64> = 0..60;
+/// Number of seeds that are searched for a run to explain.
+const EXPLAINED_SEEDS: u64 = 60;
 
 /// Options of the search.
 #[derive(Clone, Debug)]
@@ -98,10 +97,10 @@ impl Plan {
     }
 
     fn explain(&self, simulator: &Simulator, bug: &Bug, expected: &Explanation) -> Result<Explained, String> {
-        let Explanation { scenario, breaks, words } = expected;
+        let Explanation { scenario, from, breaks, words } = expected;
+        let seeds = *from..from + EXPLAINED_SEEDS;
         let searched =
-            search(simulator, &[(bug, breaks)], Runs::Of(scenario), &EXPLAINED_SEEDS, self.time_ms)?
-                .remove(0);
+            search(simulator, &[(bug, breaks)], Runs::Of(scenario), &seeds, self.time_ms)?.remove(0);
         let Some(find) = searched.found else {
             let (seeds, breaks) = (searched.seeds, breaks.join(" or "));
             let problem = Some(format!("none of {seeds} seeds of {scenario} violates {breaks}"));

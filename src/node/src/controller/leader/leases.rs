@@ -78,7 +78,7 @@ pub(crate) struct Leases {
     answer_at: Option<Time>,
     /// The time of the next search for ended leases.
     check_at: Time,
-    /// The last search found one. If the log did not accept its loss, any turn may bring room for it.
+    /// The last search found an ended lease. If the log was full, the next turn tries again.
     is_overdue: bool,
     elected: Time,
     /// The time from which on all leases have the length that the state says.

@@ -444,7 +444,6 @@ impl HostThread {
         if vm.phase == Phase::Running
             && let Some(arrival) = &mut vm.arrival
             && let Some(result) = arrival.advance(&self.state.root().join("volumes").join(&vm.name))
-            && let Some(op) = vm.start.take()
         {
             if let Ok(name) = VmName::new(&vm.name)
                 && let Err(error) =
@@ -452,7 +451,9 @@ impl HostThread {
             {
                 warn!(vm = %name, %error, "cannot record that the VM has volumes");
             }
-            complete(op, result.map(|()| Done::Received));
+            if let Some(op) = vm.start.take() {
+                complete(op, result.map(|()| Done::Received));
+            }
         }
         for (op, request) in vm.take_expired(now) {
             let what = if request == Request::Pause { "pause a VM" } else { "resume a VM" };

@@ -62,8 +62,15 @@ impl LocalVm {
 
     /// Whether all of a VM that this host receives is here. After a restart of the daemon, only the pause
     /// in the hypervisor's list shows that.
-    pub(super) fn has_arrived(&self) -> bool {
+    fn has_arrived(&self) -> bool {
         self.live_move.is_some() || self.paused.is_some()
+    }
+
+    /// Whether the agent has found an incomplete copy of a VM that it receives. The streams have ended with
+    /// the earlier daemon, so the move fails.
+    pub(super) fn has_missed_arrival(&self) -> bool {
+        let is_found = self.is_adopted_start() || matches!(self.state, VmState::Running(_));
+        is_found && self.receives() && !self.has_arrived()
     }
 
     /// Why the VM could not be sent to its next host. Empty if there is no such reason.

@@ -321,6 +321,11 @@ impl LocalVm {
         self.set_state(VmState::Running(run), now);
     }
 
+    /// Whether the run is starting, and no completion will come for it.
+    pub(super) fn is_adopted_start(&self) -> bool {
+        matches!(self.state, VmState::Starting(_, op) if op != self.newest_op)
+    }
+
     /// The run that the agent has tried to end, and whose end is not confirmed. That end is no exit.
     pub(super) fn stopping(&self) -> Option<Run> {
         match self.state {
@@ -449,10 +454,8 @@ impl LocalVm {
             (VmState::Idle, Wanted::Running) if self.has_ended() => Phase::Exited,
             (VmState::Idle, Wanted::Running) if self.failures > 0 => Phase::Failed,
             (VmState::Idle | VmState::Purging(_), Wanted::Running) => Phase::Pending,
+            (_, Wanted::Running) if self.has_missed_arrival() => Phase::Failed,
             (VmState::Starting(..) | VmState::Unknown(_), Wanted::Running) => Phase::Starting,
-            (VmState::Running(_), Wanted::Running) if assigned.receives && !self.has_arrived() => {
-                Phase::Failed
-            }
             (VmState::Running(_), Wanted::Running) if self.paused.is_some() && !assigned.receives => {
                 Phase::Paused
             }

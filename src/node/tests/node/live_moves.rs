@@ -205,6 +205,17 @@ fn received_vm_waits_for_its_assignment() {
 }
 
 #[test]
+fn restarted_agent_fails_a_move_that_has_not_arrived() {
+    for (state, phase) in [(RunState::Starting, Phase::Failed), (RunState::Paused, Phase::Running)] {
+        let mut agent = TestAgent::open();
+        agent.set_running([RunView { state, ..running(1, 2) }]);
+        agent.leader = Some(NodeId(1));
+        agent.assign(vec![Assignment { receives: true, ..to_run(1, 2) }]).run(secs(2));
+        agent.expect_requests([]).expect_phase(phase);
+    }
+}
+
+#[test]
 fn running_vm_moves_through_the_whole_cluster() {
     let (mut cluster, ..) = Cluster::three();
     cluster.run_vm("web", spec());

@@ -306,8 +306,8 @@ impl Checkers {
         self.duties.insert(node, duties::Duties::after_transfer(takes));
     }
 
-    /// The hypervisor of `node` has told its agent something.
-    pub(crate) fn on_hypervisor(&mut self, at: Time, node: NodeId, input: &Input) {
+    /// A turn of `node` takes an input. The input may have waited for a turn that did not know it.
+    pub(crate) fn on_input(&mut self, at: Time, node: NodeId, input: &Input) {
         self.policies.told(at, node, input);
     }
 

@@ -128,7 +128,6 @@ impl Simulation<'_, Cluster> {
             };
             let inputs: Vec<Input> = guests.filter(|guest| guest.spec.health.is_some()).map(result).collect();
             for input in inputs {
-                self.system.checkers.on_hypervisor(self.true_time(), self.hosts[number].node, &input);
                 if let Some(process) = &mut self.hosts[number].process {
                     process.push(input);
                 }

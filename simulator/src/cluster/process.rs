@@ -5,6 +5,7 @@ use blixard_node::effects::Event as NodeEvent;
 use blixard_node::ids::NodeId;
 use blixard_node::level::Level;
 use blixard_node::rng::Rng;
+use blixard_node::stored::Membership;
 use blixard_node::time::{Duration, Time};
 use blixard_runtime::{DiskError, Fatal, Runtime, Turn};
 
@@ -346,6 +347,9 @@ impl Simulation<'_, Cluster> {
             self.on_node_event(number, event);
         }
         self.system.scratch.events = events;
+        if below_level.is_none() && is_followed {
+            self.follow_members(number);
+        }
         if led || self.hosts[number].own.leads.is_some() {
             self.note_own_lease(number);
         }
@@ -383,6 +387,20 @@ impl Simulation<'_, Cluster> {
             self.start_after(number, after);
         } else if host.armed == Some(CrashPoint::AfterRelease) {
             self.crash(number);
+        }
+    }
+
+    /// A snapshot or a restart can change the members of a node without an event.
+    fn follow_members(&mut self, number: usize) {
+        let Some(node) = self.hosts[number].process.as_ref().map(|process| process.node()) else { return };
+        let (Membership { voters, voters_outgoing, learners, .. }, view) =
+            (node.membership(), &mut self.system.views[number]);
+        if (voters, voters_outgoing, learners) != (&view.voters, &view.outgoing, &view.learners) {
+            (view.voters, view.outgoing) = (voters.clone(), voters_outgoing.clone());
+            (view.learners, view.at) = (learners.clone(), node.revision().0);
+            if view.at > self.system.members.at {
+                self.system.members = view.clone();
+            }
         }
     }
 

@@ -379,9 +379,6 @@ impl Simulation<'_, Cluster> {
         let any = !inputs.is_empty();
         for input in inputs.drain(..) {
             self.lines(number).hypervisor(&input);
-            if self.is_followed(number) {
-                self.system.checkers.on_hypervisor(now, self.hosts[number].node, &input);
-            }
             if let Some(process) = &mut self.hosts[number].process {
                 process.push(input);
             }

@@ -34,10 +34,15 @@ impl Simulation<'_, Cluster> {
 
     /// A turn is about to begin.
     pub(super) fn check_inputs(&mut self, number: usize) {
-        let now = self.true_time();
+        let (now, is_followed) = (self.true_time(), self.is_followed(number));
         let host = &mut self.hosts[number];
-        if let Some((process, rules)) = host.process.as_ref().zip(host.own.rules.as_mut()) {
-            rules.begin(host.clock.local_at(now), process.inbox().take(TURN_INPUTS_MAX));
+        let Some(process) = &host.process else { return };
+        let inputs = || process.inbox().take(TURN_INPUTS_MAX);
+        if let Some(rules) = &mut host.own.rules {
+            rules.begin(host.clock.local_at(now), inputs());
+        }
+        if is_followed {
+            inputs().for_each(|input| self.system.checkers.on_input(now, host.node, input));
         }
     }
 

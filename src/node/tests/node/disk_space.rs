@@ -140,6 +140,13 @@ fn paused_vm_is_reported_as_running_below_its_feature_level() {
     measure(&mut agent, ENOUGH, [0, 0, 0]);
     measure(&mut agent, 0, [200, 0, 0]).expect_requests(["pause 1/1"]);
     agent.expect_status(Phase::Running, "");
+    agent.run(SECOND * 2).level = Level::NEWEST;
+    let heartbeat = agent.last_heartbeat().nonce;
+    while agent.last_heartbeat().nonce == heartbeat {
+        agent.run(millis(10));
+    }
+    let heartbeat = agent.run(millis(100)).last_heartbeat();
+    assert_eq!(heartbeat.reports[0].phase, Phase::Paused, "as soon as the level has risen");
 }
 
 #[test]

@@ -49,6 +49,7 @@ pub(crate) struct Setup {
     /// Commands in the log after the snapshot.
     pub(crate) log: Vec<Action>,
     pub(crate) requests_max: Option<usize>,
+    pub(crate) raft: Option<RaftConfig>,
     /// Members that never answer.
     pub(crate) silent: BTreeSet<u64>,
     /// The last entry that the others acknowledge.
@@ -67,6 +68,7 @@ impl Setup {
             settings: Settings { voters_max: voters.len() as u64, ..Settings::default() },
             log: Vec::new(),
             requests_max: None,
+            raft: None,
             silent: BTreeSet::new(),
             ack_max: u64::MAX,
         }
@@ -124,6 +126,7 @@ impl Setup {
         let mut config = config(1, &[]);
         config.host.capacity = self.hosts[&1].spec.capacity;
         config.limits.requests_max = self.requests_max.unwrap_or(config.limits.requests_max);
+        config.raft = self.raft.clone().unwrap_or(config.raft);
         let now = Time(1_000_000_000_000);
         let (silent, ack_max) = (self.silent.clone(), self.ack_max);
         let mut leader = TestLeader {

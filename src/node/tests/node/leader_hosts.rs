@@ -83,6 +83,21 @@ fn loss_that_could_not_be_proposed_is_proposed_later_unless_the_host_returns() {
 }
 
 #[test]
+fn loss_is_proposed_as_soon_as_a_full_log_has_room() {
+    let mut setup = Setup::new(&[1, 2, 3], 4);
+    setup.raft =
+        Some(RaftConfig { append_bytes_max: 100, uncommitted_bytes_max: 101, ..config(1, &[]).raft });
+    let mut leader = setup.lead();
+    leader.stop_commits();
+    assert_eq!(leader.write(create(&"a".repeat(60), spec())), None);
+    leader.run_with_heartbeats(HOST_TIMEOUT, &[2, 3]);
+    assert_eq!(leader.proposed("mark n4 lost"), 0);
+    leader.run(millis(1));
+    leader.resume_commits();
+    assert_eq!(leader.proposed("mark n4 lost"), 1);
+}
+
+#[test]
 fn lost_host_gets_a_lease_after_it_is_marked_available() {
     let mut leader = with_lost_host().lead();
     leader.stop_commits();

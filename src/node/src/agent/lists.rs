@@ -111,7 +111,7 @@ impl Agent {
     /// Whether only lists can show that an adopted guest is ready, or is frozen before the first lease.
     fn depends_on_lists(&self, local: &LocalVm) -> bool {
         match local.state {
-            VmState::Starting(..) => local.is_adopted_start(),
+            VmState::Starting(..) => local.adopted_start().is_some(),
             _ => local.run().is_some() && self.assignments == Assignments::Unknown,
         }
     }

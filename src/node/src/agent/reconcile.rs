@@ -460,6 +460,9 @@ impl Agent {
         // The completion of a stop follows, or a list, and confirms the end.
         if local.stopping().is_none() {
             ctx.hit(Probe::VmExited);
+            if let Some(op) = local.adopted_start() {
+                self.ops.remove(&op);
+            }
             if self.assignments != Assignments::Current {
                 // The restart policy comes with the next assignments.
                 local.early_exit = Some((run, *exit, truncate_reason(reason)));

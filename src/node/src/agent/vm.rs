@@ -321,9 +321,10 @@ impl LocalVm {
         self.set_state(VmState::Running(run), now);
     }
 
-    /// Whether the run is starting, and no completion will come for it.
-    pub(super) fn is_adopted_start(&self) -> bool {
-        matches!(self.state, VmState::Starting(_, op) if op != self.newest_op)
+    /// The start of a run that only a list has shown. No completion comes for it.
+    pub(super) fn adopted_start(&self) -> Option<OpId> {
+        let VmState::Starting(_, op) = self.state else { return None };
+        (op != self.newest_op).then_some(op)
     }
 
     /// The run that the agent has tried to end, and whose end is not confirmed. That end is no exit.

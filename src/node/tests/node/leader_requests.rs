@@ -239,6 +239,6 @@ fn update_that_keeps_a_missing_secret_is_refused() {
     let secrets = Secrets::Open([("token".to_owned(), Secret::default())].into());
     let spec = VmSpec { secrets, ..spec() }.into();
     let reply = setup.lead().write(Write::ApplyVm { name: name("web"), generation: None, spec });
-    let reason = "it has no secret \"token\" to keep: give the file with its value".into();
+    let reason = "its secret \"token\" is new or lost: give the file with its value".into();
     assert_eq!(reply, Some(Err(RequestError::CannotUpdate { name: name("web"), reason })));
 }

@@ -112,7 +112,7 @@ impl Leader<'_> {
         let old = old.filter(|old| !self.state.keyring.has_lost(&old.secrets));
         let is_new = |secret: &&str| old.is_none_or(|old| old.secrets.names().all(|known| known != *secret));
         let secret = new.secrets.kept().find(is_new)?;
-        let reason = format!("it has no secret {secret:?} to keep: give the file with its value");
+        let reason = format!("its secret {secret:?} is new or lost: give the file with its value");
         Some(RequestError::CannotUpdate { name: name.clone(), reason })
     }
 

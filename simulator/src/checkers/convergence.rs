@@ -19,7 +19,7 @@ use super::model::{hosts_of, is_lost, needs_host, should_run};
 use super::replay::Replay;
 use super::single_run::{Alive, SingleRun};
 use super::view::NodeView;
-use super::{duties, membership, reads, secrets};
+use super::{duties, membership, no_leader, reads, secrets};
 
 /// A host whose daemon runs and reaches the others.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ pub(super) fn missing<N: NodeView>(
     replay: &Replay,
 ) -> Vec<Missing> {
     let Some((leader, state)) = leader_of(core).and_then(|leader| Some((leader, leader.state()?))) else {
-        return vec![Missing::new("the core has no leader", None, "elect a leader")];
+        return vec![no_leader::missing(core)];
     };
     let healed = Healed { leader: leader.id(), state, up, runs };
     let mut missing: Vec<_> = one_state(core, leader).into_iter().collect();

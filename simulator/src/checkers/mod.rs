@@ -29,6 +29,7 @@ mod log_matching;
 mod membership;
 mod missing;
 mod model;
+mod no_leader;
 mod placement;
 mod policies;
 mod questions;

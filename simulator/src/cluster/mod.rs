@@ -289,6 +289,15 @@ impl System for Cluster {
         trace_values::message(message)
     }
 
+    /// A real connection delivers a forwarded write at most once. Here, a copy may follow its refusal.
+    fn duplicated(sim: &mut Simulation<'_, Self>, message: &Message) {
+        if let Body::Forward { request, .. } = &message.body
+            && let Request::Write { id, .. } = **request
+        {
+            sim.system.clients.may_take_effect(id);
+        }
+    }
+
     fn rare_loss(message: &Message) -> Option<RareEvent> {
         match &message.body {
             Body::SnapshotChunk(_) | Body::SnapshotAck { .. } => Some(RareEvent::NetPieceLost),

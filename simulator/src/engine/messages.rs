@@ -53,6 +53,7 @@ impl<S: System> Simulation<'_, S> {
             Fate::Arrives(delay) => self.arrive((from, host), to, transfer + delay, id, message),
             Fate::Twice(first, second) => {
                 self.counts.doubled += 1;
+                S::duplicated(self, &message);
                 self.arrive((from, host), to, transfer + first, id, message.clone());
                 self.arrive((from, host), to, transfer + second, id, message);
             }
@@ -102,6 +103,7 @@ impl<S: System> Simulation<'_, S> {
         if host == from || !self.rare_events.fires(RareEvent::NetRepeated, from) {
             return;
         }
+        S::duplicated(self, message);
         for _ in 0..=self.rare_events.below(RareEvent::NetRepeated, from, 5) {
             let after = self.rare_events.span(RareEvent::NetRepeated, from, 0..=1_000);
             self.arrive((from, host), to, after, id, Box::new(message.clone()));

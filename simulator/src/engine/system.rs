@@ -72,6 +72,9 @@ pub(crate) trait System: Sized {
         None
     }
 
+    /// The network will deliver this message more than once.
+    fn duplicated(_sim: &mut Simulation<'_, Self>, _message: &Self::Message) {}
+
     /// The length of a message on the network, in bytes.
     fn message_len(_message: &Self::Message) -> u64 {
         0

@@ -268,6 +268,12 @@ impl Client {
         }
     }
 
+    pub(crate) fn may_take_effect(&mut self, write: RequestId) {
+        if let Work::Busy(busy) = &mut self.work {
+            busy.maybe |= matches!(busy.request, Request::Write { id, .. } if id == write);
+        }
+    }
+
     /// Aborts the current operation.
     pub(crate) fn abandon(&mut self, now: Time, shared: &mut Shared) -> Option<Operation> {
         let Work::Busy(busy) = &self.work else { return None };

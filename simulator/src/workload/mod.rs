@@ -170,6 +170,11 @@ impl Clients {
         }
     }
 
+    /// A write may take effect, even if each of its attempts is refused.
+    pub(crate) fn may_take_effect(&mut self, write: RequestId) {
+        self.clients.iter_mut().for_each(|client| client.may_take_effect(write));
+    }
+
     /// Ends all operations with an unknown outcome, and ignores all later answers. The clients continue
     /// with other operations in the same sessions.
     pub fn restart(&mut self, now: Time, out: &mut Output) {

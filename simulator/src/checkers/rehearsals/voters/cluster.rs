@@ -174,15 +174,16 @@ impl Cluster {
             }
             Body::Joined { .. } => {
                 let state = self.hosts[at].node.as_ref().and_then(|node| node.state());
-                let known = state.and_then(|state| state.hosts.get(&to));
-                let Some((known, (_, spec))) = known.zip(joins.iter().find(|(from, _)| *from == to)) else {
-                    return Ok(());
+                let Some(known) = state.and_then(|state| state.hosts.get(&to)) else { return Ok(()) };
+                let is_known = |spec: &HostSpec| {
+                    (known.spec.capacity == spec.capacity || spec.capacity.vcpus < known.used.vcpus)
+                        && (&known.spec.address, known.spec.level()) == (&spec.address, spec.level())
                 };
-                let has_capacity =
-                    known.spec.capacity == spec.capacity || spec.capacity.vcpus < known.used.vcpus;
-                let is_known = has_capacity
-                    && (&known.spec.address, known.spec.level()) == (&spec.address, spec.level());
-                rules(&[(!is_known, "welcomes a host without recording its announcement")])
+                // Announcements of several processes may arrive in one turn.
+                let own: Vec<_> =
+                    joins.iter().filter(|(from, _)| *from == to).map(|(_, spec)| spec).collect();
+                let is_wrong = !own.is_empty() && !own.into_iter().any(is_known);
+                rules(&[(is_wrong, "welcomes a host without recording its announcement")])
             }
             _ => Ok(()),
         }

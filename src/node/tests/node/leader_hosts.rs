@@ -86,7 +86,7 @@ fn loss_that_could_not_be_proposed_is_proposed_later_unless_the_host_returns() {
 fn loss_is_proposed_as_soon_as_a_full_log_has_room() {
     let mut setup = Setup::new(&[1, 2, 3], 4);
     setup.raft =
-        Some(RaftConfig { append_bytes_max: 100, uncommitted_bytes_max: 101, ..config(1, &[]).raft });
+        Some(RaftConfig { append_bytes_max: 100, uncommitted_bytes_max: 101, ..RaftConfig::default() });
     let mut leader = setup.lead();
     leader.stop_commits();
     assert_eq!(leader.write(create(&"a".repeat(60), spec())), None);

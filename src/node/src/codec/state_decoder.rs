@@ -209,6 +209,14 @@ mod tests {
         }
     }
 
+    /// Otherwise, the last piece of a large state would hold up the node.
+    #[test]
+    fn complete_fields_are_decoded_before_the_end() {
+        let (bytes, mut decoder) = (encoded(), StateDecoder::default());
+        decoder.advance(&bytes[..bytes.len() / 2]).unwrap();
+        assert!(decoder.state.is_some_and(|state| (1..5).contains(&state.vms.len())));
+    }
+
     /// A node must be able to read its own disk.
     #[test]
     fn pieces_are_refused_if_the_whole_is() {

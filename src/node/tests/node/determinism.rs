@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use blixard_node::record::Digester;
+
 use crate::cluster::Cluster;
 use crate::prelude::*;
 
@@ -54,4 +56,16 @@ fn run_is_the_same_in_another_process() {
     };
     assert_eq!(run_in_child(), run_with_elections(7));
     assert_eq!(run_in_child(), run_in_child());
+}
+
+/// A replay notices another message only by its checksum.
+#[test]
+fn checksum_of_a_message_depends_on_its_receiver_and_its_content() {
+    let of = |to, leader| {
+        let body = Body::NotLeader { leader, members: Vec::new() };
+        let message = Message { cluster: ClusterId(1), from: NodeId(1), incarnation: Incarnation(1), body };
+        Digester::default().of_message(NodeId(to), &message)
+    };
+    assert_ne!(of(2, None), of(3, None));
+    assert_ne!(of(2, None), of(2, Some(NodeId(3))));
 }

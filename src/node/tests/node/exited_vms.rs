@@ -101,6 +101,15 @@ fn vm_that_exits_without_a_lease_follows_its_restart_policy() {
     assert!(!requests.iter().any(|request| request.starts_with("start")), "{requests:?}");
 }
 
+/// Otherwise, a host would remember each job that it has ever run.
+#[test]
+fn exit_is_forgotten_when_the_vm_is_no_longer_assigned() {
+    let mut agent = TestAgent::running(job(false));
+    agent.set_running([]).vm_exits(run(1, 1), Exit::PoweredOff, "").run(SECOND).expect_phase(Phase::Exited);
+    agent.assign(Vec::new()).expect_requests(["kill 1/1"]).complete(Ok(Done::Stopped));
+    agent.assign(vec![job(false)]).expect_requests(["prepare 1/1"]);
+}
+
 #[test]
 fn pinned_vm_that_vanishes_without_a_lease_follows_its_restart_policy() {
     let job = Assignment { pinned: true, ..to_run_with_policy(RestartPolicy::Never) };

@@ -29,6 +29,8 @@ fn invalid_configuration_is_refused() {
     check(times, |config, _| config.raft.election_ticks = config.raft.heartbeat_ticks);
     check(times, |config, _| config.raft.election_ticks = config.raft.heartbeat_ticks - 1);
     check("", |config, _| config.raft.election_ticks = config.raft.heartbeat_ticks + 1);
+    check("", |config, _| config.raft.election_ticks = 10_000);
+    check("election_ticks 10001 must be at most 10000", |config, _| config.raft.election_ticks = 10_001);
     let sizes = "chunk_bytes, snapshot_every and inflight_max must not be 0";
     check(sizes, |config, _| config.raft.chunk_bytes = 0);
     check(sizes, |config, _| config.raft.snapshot_every = 0);

@@ -393,12 +393,15 @@ impl Simulation<'_, Cluster> {
     /// A snapshot or a restart can change the members of a node without an event.
     fn follow_members(&mut self, number: usize) {
         let Some(node) = self.hosts[number].process.as_ref().map(|process| process.node()) else { return };
-        let (Membership { voters, voters_outgoing, learners, .. }, view) =
-            (node.membership(), &mut self.system.views[number]);
-        if (voters, voters_outgoing, learners) != (&view.voters, &view.outgoing, &view.learners) {
+        let Membership { voters, voters_outgoing, learners, .. } = node.membership();
+        let differs = |known: &Members| {
+            (voters, voters_outgoing, learners) != (&known.voters, &known.outgoing, &known.learners)
+        };
+        let view = &mut self.system.views[number];
+        if differs(view) {
             (view.voters, view.outgoing) = (voters.clone(), voters_outgoing.clone());
             (view.learners, view.at) = (learners.clone(), node.revision().0);
-            if view.at > self.system.members.at {
+            if view.at > self.system.members.at && differs(&self.system.members) {
                 self.system.members = view.clone();
             }
         }

@@ -23,8 +23,8 @@ pub trait Clock {
 
 /// Messages to other nodes. [`AddressBook`](crate::AddressBook) keeps their addresses.
 pub trait Network {
-    /// Sends a message to a member. Never blocks, and may drop the message. It must not send a forwarded
-    /// request twice: the copy could take effect after the client has got a refusal.
+    /// Sends a message to a member. Never blocks, and may drop the message. If it repeats a forwarded
+    /// request, the copy may take effect after the client has got a refusal.
     fn send(&mut self, to: NodeId, message: Message);
 
     /// Answers a node that has sent a message, and may not be a member. May drop the answer.

@@ -444,6 +444,7 @@ impl HostThread {
         if vm.phase == Phase::Running
             && let Some(arrival) = &mut vm.arrival
             && let Some(result) = arrival.advance(&self.state.root().join("volumes").join(&vm.name))
+            && let Some(op) = vm.start.take()
         {
             if let Ok(name) = VmName::new(&vm.name)
                 && let Err(error) =
@@ -451,9 +452,7 @@ impl HostThread {
             {
                 warn!(vm = %name, %error, "cannot record that the VM has volumes");
             }
-            if let Some(op) = vm.start.take() {
-                complete(op, result.map(|()| Done::Received));
-            }
+            complete(op, result.map(|()| Done::Received));
         }
         for (op, request) in vm.take_expired(now) {
             let what = if request == Request::Pause { "pause a VM" } else { "resume a VM" };

@@ -307,7 +307,7 @@ impl Checkers {
         self.duties.insert(node, duties::Duties::after_transfer(takes));
     }
 
-    /// A turn of `node` takes an input. The input may have waited for a turn that did not know it.
+    /// A turn of `node` takes an input. That can be later than its arrival.
     pub(crate) fn on_input(&mut self, at: Time, node: NodeId, input: &Input) {
         self.policies.told(at, node, input);
     }

@@ -66,8 +66,8 @@ impl LocalVm {
         self.live_move.is_some() || self.paused.is_some()
     }
 
-    /// Whether the agent has found an incomplete copy of a VM that it receives. The streams have ended with
-    /// the earlier daemon, so the move fails.
+    /// Whether the agent has found an incomplete copy of a VM that it receives. The streams may have ended
+    /// with the earlier daemon, so the move fails.
     pub(super) fn has_missed_arrival(&self) -> bool {
         let is_found = self.adopted_start().is_some() || matches!(self.state, VmState::Running(_));
         is_found && self.receives() && !self.has_arrived()

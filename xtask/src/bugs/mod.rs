@@ -41,6 +41,9 @@ pub(crate) struct Args {
     /// Turn all bugs on at once, so that they share one search. Each find is repeated with each bug alone.
     #[arg(long)]
     together: bool,
+    /// Count the violation of any property as a find, not only of those that the catalogue lists for the bug.
+    #[arg(long)]
+    any_property: bool,
     /// Largest number of seeds in each range.
     #[arg(long, default_value_t = 800)]
     seeds: u64,
@@ -109,6 +112,7 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     let plan = Plan {
         from: args.from,
         is_guided: args.guided,
+        any_property: args.any_property,
         seeds: args.seeds,
         time_ms: args.time_per_bug.saturating_mul(1_000),
         shrink: args.shrink.then_some(shrink),
@@ -129,7 +133,9 @@ fn try_all<'a>(
 ) -> Result<Vec<Trial<'a>>, String> {
     let jobs = args.jobs.unwrap_or(std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
     // The simulator takes only one faulty backend.
-    let groups = bugs.chunk_by(|a, b| args.together && !a.edit.is_empty() && !b.edit.is_empty());
+    let (shared, alone): (Vec<&Bug>, Vec<&Bug>) =
+        bugs.iter().partition(|bug| args.together && !bug.edit.is_empty());
+    let groups = alone.chunks(1).chain([&shared[..]]).filter(|group| !group.is_empty());
     let searches: Vec<_> =
         groups.flat_map(|group| (0..args.ranges).map(move |range| (group, range))).collect();
     let bar = bar(searches.len() as u64);

@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) time_ms: u64,
     /// None leaves the choice to the catalogue.
     pub(super) is_guided: Option<bool>,
+    /// Whether properties count that the catalogue does not list for a bug.
+    pub(super) any_property: bool,
     pub(super) shrink: Option<Shrink>,
 }
 
@@ -76,7 +78,8 @@ impl Plan {
         let first = self.from + range * APART;
         let is_guided = self.is_guided.unwrap_or(bugs.iter().any(|bug| bug.guided));
         let runs = if is_guided { Runs::Guided(jobs) } else { Runs::Of("swarm") };
-        let sought: Vec<_> = bugs.iter().map(|bug| (*bug, &bug.breaks[..])).collect();
+        let sought: Vec<_> =
+            bugs.iter().map(|bug| (*bug, if self.any_property { &[] } else { &bug.breaks[..] })).collect();
         search(simulator, &sought, runs, &(first..first + self.seeds), self.time_ms)
     }
 

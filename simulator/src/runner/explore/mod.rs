@@ -1,5 +1,7 @@
 //! Guided search: runs that reach rare features are kept, mutated and run again.
 //!
+//! Half of the runs consist of rehearsals. Those are random, because guiding them found no more bugs.
+//!
 //! The search is deterministic on any number of threads. Each run is drawn from the results of all runs up to
 //! [`WINDOW`] runs before it, and results count in the order of the runs.
 
@@ -22,8 +24,14 @@ use features::{Collector, Features};
 /// The number of runs that are drawn in advance. More threads than that have no work.
 pub const WINDOW: usize = 32;
 
+/// The seeds of runs are below this, so that their names are short.
+const SEEDS: u64 = 1 << 32;
+
 /// The time without any result after which a search names the run that it waits for.
 pub const SLOW: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// The scenario of a run that consists of rehearsals.
+const REHEARSALS: &str = include_str!("../../../../scenarios/rehearsals.toml");
 
 /// The state of a search. A copy of it continues with the same runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +49,8 @@ pub struct Search {
 /// A run that was drawn.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Planned {
-    family: u64,
+    /// None if the run must stay out of the corpus.
+    family: Option<u64>,
     /// The name of the mutation, or of another source.
     origin: String,
     /// The scenario file.
@@ -75,7 +84,10 @@ impl Search {
         let mut search = Self { seed, ..Self::default() };
         let mut rng = Rng::new(seed, u64::MAX);
         rng.shuffle(&mut corpus);
-        corpus.iter().for_each(|scenario| search.plan(None, "corpus", scenario, &mut rng));
+        for scenario in &corpus {
+            let seed = rng.below(SEEDS);
+            search.plan(Some(seed), "corpus", scenario, seed);
+        }
         search
     }
 
@@ -173,7 +185,8 @@ impl Search {
                 }
                 let counts = self.origins.entry(origin).or_default();
                 counts.runs += 1;
-                counts.kept += u64::from(self.corpus.add(family, scenario, features));
+                counts.kept +=
+                    u64::from(family.is_some_and(|family| self.corpus.add(family, scenario, features)));
             }
             None
         })
@@ -181,22 +194,30 @@ impl Search {
 
     fn fill_window(&mut self) {
         while self.next.len() < WINDOW {
-            let mut rng = Rng::new(self.seed, self.runs + self.next.len() as u64);
-            let fresh = random::draw(rng.u64());
-            // Fresh scenarios bring what no mutation of the corpus leads to.
-            let parent = if rng.ratio(1, 2) { None } else { self.corpus.draw(&mut rng) };
-            let mutated = parent.map(|(_, parent)| random::mutate(parsed(parent), &fresh, &mut rng));
-            let (origin, scenario) = mutated.unwrap_or(("random", fresh));
-            self.plan(parent.map(|(family, _)| family), origin, &scenario, &mut rng);
+            self.draw(&mut Rng::new(self.seed, self.runs + self.next.len() as u64));
         }
     }
 
-    fn plan(&mut self, family: Option<u64>, origin: &str, scenario: &Scenario, rng: &mut Rng) {
-        let seed = rng.below(1 << 32);
+    fn draw(&mut self, rng: &mut Rng) {
+        let seed = rng.below(SEEDS);
+        if rng.ratio(1, 2) {
+            // The features come from the trace, in which rehearsals leave nothing.
+            return self.plan(None, "rehearsals", &parsed(REHEARSALS), seed);
+        }
+        let fresh = random::draw(rng.u64());
+        // Fresh scenarios bring what no mutation of the corpus leads to.
+        let parent = if rng.ratio(1, 2) { None } else { self.corpus.draw(rng) };
+        let family = parent.map_or(seed, |(family, _)| family);
+        let mutated = parent.map(|(_, parent)| random::mutate(parsed(parent), &fresh, rng));
+        let (origin, scenario) = mutated.unwrap_or(("random", fresh));
+        self.plan(Some(family), origin, &scenario, seed);
+    }
+
+    fn plan(&mut self, family: Option<u64>, origin: &str, scenario: &Scenario, seed: u64) {
         let (name, description) = (format!("explored-{seed}"), "From the guided search.".into());
         let resolved = random::resolve(scenario, seed).into_owned();
         let scenario = Scenario { name, description, seed: Some(seed), ..resolved }.to_toml();
-        self.next.push_back(Planned { family: family.unwrap_or(seed), origin: origin.into(), scenario });
+        self.next.push_back(Planned { family, origin: origin.into(), scenario });
     }
 }
 

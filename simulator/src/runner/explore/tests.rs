@@ -36,3 +36,13 @@ fn search_returns_each_failure_once_with_its_seed() {
     assert_eq!((first.seed.unwrap() % 10, first.expect.outcome), (1, Outcome::Safety));
     assert_ne!(first.seed, second.seed);
 }
+
+#[test]
+fn half_of_the_runs_are_rehearsals_and_stay_out_of_the_corpus() {
+    let search = after(Search::new(7, Vec::new()), 120, 2);
+    let Yield { runs, kept } = search.origins()["rehearsals"];
+    assert!((45..75).contains(&runs), "{runs} runs");
+    assert_eq!(kept, 0);
+    let planned = search.next.iter().find(|next| next.origin == "rehearsals").unwrap();
+    assert!(parsed(&planned.scenario).run.rehearsals > random::draw(1).run.rehearsals);
+}

@@ -149,7 +149,7 @@ impl<'a> Scene<'a> {
         self.stage = Stage::open(self.config.clone(), self.disk.clone(), self.rng.u64(), now);
         self.process = Process::default();
         self.process.network = self.stage.node.members();
-        (self.process.announced, self.process.changed) = (now, now);
+        self.process.has_news(now);
         self.calm_from = self.calm_from.max(now);
         self.forwards.clear();
         self.mail.retain(|(_, mail)| matches!(mail, Mail::Message(..)));

@@ -36,9 +36,18 @@ pub(super) struct Process {
     /// The time of the last announcement, and of the last change of its content.
     pub(super) announced: Time,
     pub(super) changed: Time,
+    /// Like `announced`, but it stands still while the host ends its VMs. The host's timer keeps running then.
+    pauses_from: Time,
     pub(super) backends: Vec<String>,
     /// The current second, and the number of requests in it.
     burst: (Time, u32),
+}
+
+impl Process {
+    /// Notes that the host has something new to announce.
+    pub(super) fn has_news(&mut self, now: Time) {
+        (self.announced, self.changed, self.pauses_from) = (now, now, now);
+    }
 }
 
 impl Scene<'_> {
@@ -201,7 +210,8 @@ impl Scene<'_> {
                 rules(&[(leader.is_some_and(|leader| leader != to), "leaves a leader that answers")])
             }
             Body::Join(spec) => {
-                let is_early = now < std::mem::replace(&mut process.announced, now) + SECOND;
+                let is_early = now < process.pauses_from + SECOND;
+                (process.announced, process.pauses_from) = (now, now);
                 let offers = |name: &String| spec.labels.keys().any(|label| label.ends_with(name));
                 let is_true = (&spec.address, spec.key(), spec.level())
                     == (&self.config.host.address, key(WORKER), self.config.feature_level);

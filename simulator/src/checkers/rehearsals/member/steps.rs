@@ -169,7 +169,7 @@ impl Scene<'_> {
         let (name, now) = (format!("backend-{}", self.process.backends.len()), self.now());
         self.catch_up()?;
         self.process.backends.push(name.clone());
-        (self.process.announced, self.process.changed) = (now, now);
+        self.process.has_news(now);
         self.turn(vec![Input::HypervisorFound { name }], None).map(drop)
     }
 

@@ -118,13 +118,14 @@ impl Join {
     }
 
     /// Sends a request to join if one is due. `known` are members that an earlier process knew, and
-    /// `leader` is the current one if the node knows it.
+    /// `leader` is the current one if the node knows it. `is_served` says that it has renewed the lease recently.
     pub(crate) fn advance(
         &mut self,
         ctx: &mut Context<'_>,
         known: &[Member],
         replica: Option<&State>,
         leader: Option<NodeId>,
+        is_served: bool,
     ) {
         if std::mem::take(&mut self.begins) {
             ctx.out.writes.identity = Some(ctx.me.identity);
@@ -145,7 +146,8 @@ impl Join {
             self.redirects = 0;
         }
         let me = ctx.id();
-        let leader = leader.filter(|_| self.doubted && self.refused_by.is_none());
+        // Without a lease, the leader may be a guess. Only another member can confirm a refusal.
+        let leader = leader.filter(|_| (self.doubted || is_served) && self.refused_by.is_none());
         let leader = self.leader.take().or(leader).filter(|leader| *leader != me);
         let lists = [&self.members[..], known, &ctx.me.config.peers];
         let mut known: Vec<NodeId> = lists.into_iter().flatten().map(|member| member.node).collect();

@@ -278,7 +278,8 @@ impl Node {
         self.forwards.expire(leader, ctx);
         self.controller.advance_clock(ctx);
         if !self.agent.must_end_runs() {
-            self.join.advance(ctx, self.agent.members(), self.controller.state(), leader);
+            let is_served = self.agent.is_served(ctx.now.boot);
+            self.join.advance(ctx, self.agent.members(), self.controller.state(), leader, is_served);
         }
         for _ in 0..LOOPBACK_ROUNDS_MAX {
             if self.me.required_level.is_some() {
@@ -404,6 +405,9 @@ impl Node {
                 self.agent.merge_members(peer, members, ctx);
                 self.agent.not_leader(from, leader, ctx.now.boot);
                 self.join.answered(cluster, from, Body::NotLeader { leader, members: Vec::new() }, ctx);
+                if let Some(members) = leader.and_then(|leader| self.members_to_reach(leader)) {
+                    out.directory = Some(members);
+                }
             }
             Body::WakeUp => self.agent.woken_up(),
             // A cluster removes neither its leader nor its only voter.

@@ -29,7 +29,7 @@ pub(super) struct Bug {
     /// Whether the guided search finds it sooner than random scenarios do.
     #[serde(default)]
     pub(super) guided: bool,
-    /// Whether no search has found it yet. It counts in the score, but does not fail the command.
+    /// Whether searches find it seldom or never. It counts in the score, but does not fail the command.
     #[serde(default)]
     pub(super) missed: bool,
     /// The replay of an incident of real daemons finds it too.

@@ -1,7 +1,11 @@
 //! How a node joins a cluster, and how it is refused.
 
+use blixard_node::codec::encode_state;
+use blixard_node::command::Command;
+use blixard_node::stored::{HardState, Snapshot};
+
 use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent, run, running, to_run_with_policy};
-use crate::cluster::{Cluster, members};
+use crate::cluster::{Cluster, config, members};
 use crate::prelude::*;
 
 const NO_CLUSTER: ClusterId = ClusterId(0);
@@ -53,6 +57,49 @@ fn member_repeats_its_announcement_at_growing_intervals() {
         agent.join_targets().len() - before
     });
     assert_eq!(repeated, [0, 1, 1, 2, 2, 3]);
+}
+
+#[test]
+fn restarted_member_announces_itself_to_the_leader_that_serves_it() {
+    let disk = TestAgent::with_members(&[1, 2, 3, 4, 5]).disk;
+    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
+    agent.leader = Some(NodeId(1));
+    agent.run(secs(3) + INSTANT);
+    assert_eq!(agent.join_targets(), [1, 1, 1, 1]);
+}
+
+/// A voter whose replica has the hosts 1 and 2, and ends at `revision`. Its agent has been told of `told` at
+/// revision 10. It gets a redirect to `leader`.
+fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent {
+    let (mut disk, mut state) =
+        (TestAgent::open().disk, State::new(CLUSTER, Settings::default(), Revision(1)));
+    for ((node, incarnation), index) in [(1, 1), (2, 2), (HOST.0, 5)].into_iter().zip(revision - 2..) {
+        let host = config(node, &[]).host;
+        let action = Action::AddHost { node: NodeId(node), incarnation: Incarnation(incarnation), host };
+        drop(state.apply(Revision(index), &Command { at: WallMs(0), by: None, action }));
+    }
+    let membership = Membership { voters: nodes(&[1, 2, HOST.0]), ..Membership::default() };
+    disk.snapshot = Some(Snapshot { index: revision, term: 1, membership, data: encode_state(&state) });
+    disk.hard_state = HardState { term: 1, vote: 0, commit: revision };
+    disk.agent.members = told;
+    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
+    agent.run(INSTANT).directory = None;
+    agent.deliver(1, not_leader(Some(NodeId(leader)), &[1, leader]));
+    agent
+}
+
+/// It was demoted while it was down, so no leader updates its replica.
+#[test]
+fn voter_with_an_old_replica_gets_the_address_of_a_leader_that_joined_later() {
+    let directory = redirected_voter(20, members(&[1, 3]), 3).directory.unwrap();
+    assert_eq!(directory.iter().map(|member| member.node).collect::<Vec<_>>(), nodes(&[1, 3, 2, HOST.0]));
+}
+
+#[test]
+fn voter_uses_the_addresses_of_its_agent_only_if_its_replica_is_older() {
+    let told = vec![members(&[1]).remove(0), Member::at(NodeId(2), "moved:7001")];
+    assert!(redirected_voter(9, told.clone(), 2).directory.unwrap().starts_with(&told));
+    assert_eq!(redirected_voter(10, told, 2).directory, None);
 }
 
 #[test]

@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Builds the simulator with profile-guided optimization and for this processor, for long searches:
+#
+#   scripts/fast_sim.sh
+#   target/fast/blixard-sim explore --time 8h
+#
+# The runs are the same as with any other build. Takes about ten minutes on two cores. Needs the
+# llvm-profdata of rustc's LLVM version: run `rustup component add llvm-tools`, or set LLVM_PROFDATA.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+host=$(rustc -vV | sed -n 's/^host: //p')
+profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
+if ! command -v "$profdata" >/dev/null; then
+    echo "fast_sim: $profdata not found. Run \"rustup component add llvm-tools\", or set LLVM_PROFDATA." >&2
+    exit 2
+fi
+work=$(realpath -m "${CARGO_TARGET_DIR:-target}/fast")
+built=$work/$host/release/blixard-sim
+
+# With --target, the flags do not apply to build scripts and macros.
+build() {
+    CARGO_ENCODED_RUSTFLAGS="-Ctarget-cpu=native"$'\x1f'"$1" \
+        cargo build --locked --release --target "$host" --target-dir "$work" -p blixard-sim
+}
+
+build "-Cprofile-generate=$work/counts"
+rm -rf "$work/counts"
+"$built" explore --seed 1 --runs 300 --jobs 1 >&2
+"$profdata" merge --output "$work/profile" "$work/counts"
+build "-Cprofile-use=$work/profile"
+cp --remove-destination "$built" "$work/blixard-sim"
+echo "$work/blixard-sim"

@@ -23,10 +23,12 @@ build() {
         cargo build --locked --release --target "$host" --target-dir "$work" -p blixard-sim
 }
 
+# If a step fails, nobody must search with the build of an earlier commit.
+rm -f "$work/blixard-sim"
 build "-Cprofile-generate=$work/counts"
 rm -rf "$work/counts"
 "$built" explore --seed 1 --runs 300 --jobs 1 >&2
 "$profdata" merge --output "$work/profile" "$work/counts"
 build "-Cprofile-use=$work/profile"
-cp --remove-destination "$built" "$work/blixard-sim"
+cp "$built" "$work/blixard-sim"
 echo "$work/blixard-sim"

@@ -118,7 +118,7 @@ impl Join {
     }
 
     /// Sends a request to join if one is due. `known` are members that an earlier process knew, and
-    /// `leader` is the current one if the node knows it. `is_served` says that it has renewed the lease recently.
+    /// `leader` is the current one if the node knows it. `is_served` says that a leader has renewed the lease recently.
     pub(crate) fn advance(
         &mut self,
         ctx: &mut Context<'_>,

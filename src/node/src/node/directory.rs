@@ -3,14 +3,18 @@
 use super::Node;
 use crate::ids::NodeId;
 use crate::member::Member;
-use crate::state::State;
 
 impl Node {
     /// The member directory as the node knows it, voters first.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         match self.controller.state().filter(|_| !self.is_served_as_worker()) {
-            Some(state) if self.is_former_voter() => self.members_beyond(state),
+            Some(state) if self.is_former_voter() => {
+                let mut members = self.agent.members().to_vec();
+                let is_missing = |old: &Member| self.agent.members().iter().all(|new| new.node != old.node);
+                members.extend(state.directory(&[]).into_iter().filter(is_missing));
+                members
+            }
             Some(state) => state.directory(self.controller.voters()),
             None => self.agent.members().to_vec(),
         }
@@ -18,19 +22,13 @@ impl Node {
 
     /// The directory for the network after a redirect to `leader`, if the replica may hide that leader's address.
     /// A voter that was demoted while it was away does not know that its replica is outdated.
+    ///
+    /// The daemon admits all hosts of this directory, so it has none that either source knows to be removed.
     pub(super) fn members_to_reach(&self, leader: NodeId) -> Option<Vec<Member>> {
-        let is_outdated = |state: &&State| {
-            !state.hosts.contains_key(&leader) || state.revision < self.assignments_revision()
-        };
-        self.state().filter(is_outdated).map(|state| self.members_beyond(state))
-    }
-
-    /// The agent's directory, and the other hosts of an old replica.
-    fn members_beyond(&self, state: &State) -> Vec<Member> {
-        let mut members = self.agent.members().to_vec();
-        let is_missing = |old: &Member| self.agent.members().iter().all(|new| new.node != old.node);
-        members.extend(state.directory(&[]).into_iter().filter(is_missing));
-        members
+        let state = self.state()?;
+        let is_unknown = !state.hosts.contains_key(&leader) && !state.removed.contains(&leader);
+        let members = self.agent.members().iter().filter(|member| !state.removed.contains(&member.node));
+        (is_unknown || state.revision < self.assignments_revision()).then(|| members.cloned().collect())
     }
 
     /// Whether the node has a replica that no leader updates. Its addresses may be outdated.

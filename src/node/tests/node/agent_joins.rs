@@ -68,6 +68,8 @@ fn restarted_member_announces_itself_to_the_leader_that_serves_it() {
     assert_eq!(agent.join_targets(), [1, 1, 1, 1]);
 }
 
+const REMOVED: u64 = 4;
+
 /// A voter whose replica has the hosts 1 and 2, and ends at `revision`. Its agent has been told of `told` at
 /// revision 10. It gets a redirect to `leader`.
 fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent {
@@ -78,27 +80,36 @@ fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent 
         let action = Action::AddHost { node: NodeId(node), incarnation: Incarnation(incarnation), host };
         drop(state.apply(Revision(index), &Command { at: WallMs(0), by: None, action }));
     }
+    state.removed.insert(NodeId(REMOVED));
     let membership = Membership { voters: nodes(&[1, 2, HOST.0]), ..Membership::default() };
     disk.snapshot = Some(Snapshot { index: revision, term: 1, membership, data: encode_state(&state) });
     disk.hard_state = HardState { term: 1, vote: 0, commit: revision };
     disk.agent.members = told;
     let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
     agent.run(INSTANT).directory = None;
-    agent.deliver(1, not_leader(Some(NodeId(leader)), &[1, leader]));
+    agent.deliver(1, not_leader(Some(NodeId(leader)), &[leader]));
     agent
 }
 
 /// It was demoted while it was down, so no leader updates its replica.
 #[test]
 fn voter_with_an_old_replica_gets_the_address_of_a_leader_that_joined_later() {
-    let directory = redirected_voter(20, members(&[1, 3]), 3).directory.unwrap();
-    assert_eq!(directory.iter().map(|member| member.node).collect::<Vec<_>>(), nodes(&[1, 3, 2, HOST.0]));
+    assert_eq!(redirected_voter(20, members(&[1, 3]), 3).directory, Some(members(&[1, 3])));
+}
+
+#[test]
+fn redirect_does_not_bring_back_a_removed_host() {
+    let told = members(&[1, 3, REMOVED]);
+    assert_eq!(redirected_voter(20, told.clone(), 3).directory, Some(members(&[1, 3])));
+    assert_eq!(redirected_voter(20, told, REMOVED).directory, None);
+    // Only the agent knows that host 2 is gone.
+    assert_eq!(redirected_voter(9, members(&[1, 3]), 1).directory, Some(members(&[1, 3])));
 }
 
 #[test]
 fn voter_uses_the_addresses_of_its_agent_only_if_its_replica_is_older() {
     let told = vec![members(&[1]).remove(0), Member::at(NodeId(2), "moved:7001")];
-    assert!(redirected_voter(9, told.clone(), 2).directory.unwrap().starts_with(&told));
+    assert_eq!(redirected_voter(9, told.clone(), 2).directory.as_ref(), Some(&told));
     assert_eq!(redirected_voter(10, told, 2).directory, None);
 }
 

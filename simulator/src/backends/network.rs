@@ -81,6 +81,11 @@ impl SimNetwork {
             .all(|member| Place::at(&member.address).is_none() || self.place_of(member.node).is_some())
     }
 
+    /// Whether the newest directory has a node. The daemon takes all of those for members.
+    pub(crate) fn lists(&self, node: NodeId) -> bool {
+        self.listed.contains_key(&node)
+    }
+
     fn place_of(&self, node: NodeId) -> Option<Place> {
         self.book.to_node(node).map(|(_, address)| address.at)
     }

@@ -31,6 +31,8 @@ pub(crate) struct Up {
     pub(crate) assignments: Revision,
     /// The nodes in its member directory.
     pub(crate) knows: Vec<NodeId>,
+    /// Those of them that it has from a leader, and not only from a redirect.
+    pub(crate) trusts: Vec<NodeId>,
     /// The VMs as its daemon knows them.
     pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
     /// The VMs that are paused in its hypervisor.
@@ -258,7 +260,7 @@ impl Healed<'_> {
         let answers = |other: &&NodeId| self.up.contains_key(other) && self.state.hosts.contains_key(other);
         let host = self.up.get(&node);
         host.is_some_and(|host| {
-            !self.state.removed.contains(&node) || host.knows.iter().filter(answers).count() > 1
+            !self.state.removed.contains(&node) || host.trusts.iter().filter(answers).count() > 1
         })
     }
 
@@ -314,7 +316,7 @@ mod tests {
 
     fn converged(core: &[&Cluster], up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
         let offers = Cluster::new().state.hosts[&NODE].spec.clone();
-        let knows = core.iter().flat_map(|node| node.state.hosts.keys().copied()).collect();
+        let knows: Vec<_> = core.iter().flat_map(|node| node.state.hosts.keys().copied()).collect();
         let vms = core.iter().filter_map(|node| node.state()).flat_map(|state| state.vms.values());
         let guest = |vm: &Vm| Guest {
             run: Run { vm: vm.id, epoch: vm.epoch },
@@ -328,6 +330,7 @@ mod tests {
             level: Level::NEWEST,
             offers,
             assignments: Revision(u64::MAX),
+            trusts: knows.clone(),
             knows,
             guests,
             halted,

@@ -106,6 +106,8 @@ pub struct Checkers {
     replicas: replicas::Replicas,
     /// The duties of each node that leads.
     duties: BTreeMap<NodeId, duties::Duties>,
+    /// The nodes whose current turn asks for a leadership transfer, and the time that it may take.
+    transfers: BTreeMap<NodeId, Duration>,
     histories: BTreeMap<VmName, History>,
     /// The histories of VMs no longer begin with VMs that do not exist, so they are not checked.
     is_restored: bool,
@@ -158,6 +160,7 @@ impl Checkers {
             policies: policies::Policies::default(),
             requests: requests::Requests::default(),
             duties: BTreeMap::new(),
+            transfers: BTreeMap::new(),
             replicas: replicas::Replicas::default(),
             histories: BTreeMap::new(),
             is_restored: false,
@@ -288,6 +291,9 @@ impl Checkers {
 
     /// Checks what a leader has left undone in its turn.
     fn look_at_duties(&mut self, at: Time, node: &impl NodeView) -> Result<(), Finding> {
+        if let Some(takes) = self.transfers.remove(&node.id()) {
+            self.duties.insert(node.id(), duties::Duties::after_transfer(takes));
+        }
         let is_idle = node.log().is_some_and(|log| log.is_leader && log.applied == log.last_index);
         match self.duties.get_mut(&node.id()).zip(node.state()).filter(|_| is_idle) {
             Some((duties, state)) => duties.idle(at, node.id(), state, node.membership()),
@@ -302,9 +308,9 @@ impl Checkers {
         }
     }
 
-    /// `node` was asked to transfer leadership. It may accept no proposals while that `takes`.
+    /// The next turn of `node` asks it to transfer leadership. It may accept no proposals while that `takes`.
     pub(crate) fn on_transfer(&mut self, node: NodeId, takes: Duration) {
-        self.duties.insert(node, duties::Duties::after_transfer(takes));
+        self.transfers.insert(node, takes);
     }
 
     /// A turn of `node` takes an input. That can be later than its arrival.

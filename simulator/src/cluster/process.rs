@@ -506,7 +506,6 @@ impl Simulation<'_, Cluster> {
         if let Some(process) = &mut host.process {
             process.push(blixard_node::input::Input::ShutDown);
         }
-        self.note_transfer(number);
         self.die_after(number, RETIRE_WITHIN);
         self.wake(number);
     }

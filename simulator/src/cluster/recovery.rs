@@ -48,7 +48,7 @@ impl Simulation<'_, Cluster> {
         if self.has_failed() {
             return (Outcome::Safety, None);
         }
-        if let Some(proof) = self.lost_quorum() {
+        if let Some(proof) = self.lost_quorum(&self.system.members) {
             return self.without_a_quorum(proof);
         }
         let core = self.choose_core(&mut rng);
@@ -189,7 +189,7 @@ impl Simulation<'_, Cluster> {
             return (Outcome::Safety, None);
         }
         if self.system.members.at <= log_end
-            && let Some(proof) = self.lost_quorum()
+            && let Some(proof) = self.lost_quorum(&self.system.members).or_else(|| self.lost_old_quorum())
         {
             let at = self.system.members.at;
             return (
@@ -214,9 +214,18 @@ impl Simulation<'_, Cluster> {
         self.take_output(output);
     }
 
-    /// The proof that recovery is impossible: the newest members have no intact quorum.
-    fn lost_quorum(&self) -> Option<String> {
-        for half in [&self.system.members.voters, &self.system.members.outgoing] {
+    /// The proof that no voter can be elected: those who knew that a change was complete have lost their disks,
+    /// and the others still need the outgoing voters.
+    fn lost_old_quorum(&self) -> Option<String> {
+        let intact = self.system.members.voters.iter().filter(|voter| self.is_intact(**voter));
+        let views = intact.filter_map(|voter| Some(&self.system.views[self.home_of(*voter)?]));
+        let proofs = views.map(|view| self.lost_quorum(view).filter(|_| !view.outgoing.is_empty()));
+        proofs.collect::<Option<Vec<_>>>()?.pop()
+    }
+
+    /// The proof that recovery is impossible with these members: they have no intact quorum.
+    fn lost_quorum(&self, members: &Members) -> Option<String> {
+        for half in [&members.voters, &members.outgoing] {
             let intact: Vec<&NodeId> = half.iter().filter(|voter| self.is_intact(**voter)).collect();
             if !half.is_empty() && 2 * intact.len() <= half.len() {
                 let lost: Vec<String> = half
@@ -353,7 +362,12 @@ impl Simulation<'_, Cluster> {
                 )];
             };
             let assignments = process.node().assignments_revision();
-            let knows = process.node().members().iter().map(|member| member.node).collect();
+            let knows: Vec<_> = process.node().members().iter().map(|member| member.node).collect();
+            let is_trusted = |node: &NodeId| {
+                host.own.persistence.members().any(|stored| stored == *node)
+                    || process.node().state().is_some_and(|state| state.hosts.contains_key(node))
+            };
+            let trusts = knows.iter().copied().filter(is_trusted).collect();
             let guests = process.node().guests().map(|guest| (guest.run.vm, guest.clone())).collect();
             let halted = host
                 .own
@@ -370,6 +384,7 @@ impl Simulation<'_, Cluster> {
                     offers: host.own.offers.clone(),
                     assignments,
                     knows,
+                    trusts,
                     guests,
                     halted,
                     volumes: self

@@ -113,12 +113,8 @@ impl Simulation<'_, Cluster> {
                 self.is_healed() && is_chore(&message.body) && self.askable_members().contains(&message.from),
             );
         }
-        match &message.body {
-            Body::Heartbeat(heartbeat) => self.system.checkers.on_heartbeat(to, message.from, heartbeat),
-            Body::Forward { request, .. } if matches!(**request, Request::TransferLeader { .. }) => {
-                self.note_transfer(number);
-            }
-            _ => {}
+        if let Body::Heartbeat(heartbeat) = &message.body {
+            self.system.checkers.on_heartbeat(to, message.from, heartbeat);
         }
         self.trigger_by_message(&message, number);
         let Some(process) = self.hosts[number].process.as_mut() else { return };
@@ -133,12 +129,6 @@ impl Simulation<'_, Cluster> {
             self.log(Kind::Granted, Some(number), granted);
         }
         self.wake(number);
-    }
-
-    /// The process on a host was asked to transfer leadership.
-    pub(super) fn note_transfer(&mut self, number: usize) {
-        let takes = self.leader_check_interval();
-        self.system.checkers.on_transfer(self.hosts[number].node, takes);
     }
 
     /// The process on a host has ended, and the kernel closes its connections. Only hosts that are not cut
@@ -262,9 +252,6 @@ impl Simulation<'_, Cluster> {
     }
 
     pub(super) fn on_request(&mut self, number: usize, to: NodeId, ticket: Ticket, request: Box<Request>) {
-        if matches!(*request, Request::TransferLeader { .. }) {
-            self.note_transfer(number);
-        }
         let is_followed = self.is_followed(number);
         let host = &mut self.hosts[number];
         if host.own.suspended {

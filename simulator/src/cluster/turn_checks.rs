@@ -3,7 +3,9 @@
 use blixard_node::config::NodeConfig;
 use blixard_node::effects::Event;
 use blixard_node::ids::{NodeId, Ticket};
-use blixard_node::request::Reply;
+use blixard_node::input::Input;
+use blixard_node::message::Body;
+use blixard_node::request::{Reply, Request};
 use blixard_runtime::{Disk as _, DiskError, TURN_INPUTS_MAX};
 
 use super::Cluster;
@@ -44,6 +46,10 @@ impl Simulation<'_, Cluster> {
         if is_followed {
             inputs().for_each(|input| self.system.checkers.on_input(now, host.node, input));
         }
+        if inputs().any(asks_for_transfer) {
+            let (node, takes) = (host.node, self.leader_check_interval());
+            self.system.checkers.on_transfer(node, takes);
+        }
     }
 
     /// A write has begun, and the early messages of its turn have not left yet.
@@ -82,12 +88,26 @@ impl Simulation<'_, Cluster> {
         process.network().give_back(sent);
         self.system.checkers.note(self.true_time(), result);
         self.fail_at_end(persisted.and(fine));
+        self.check_admitted(number);
         written.iter().for_each(|batch| self.system.members.note_proposals(&batch.append));
         if written.as_ref().is_some_and(|batch| batch.snapshot_part.is_some()) {
             self.maybe_ask_for_backup(number);
         }
         if written.is_some_and(|batch| batch.snapshot.is_some() || batch.snapshot_part.is_some()) {
             self.read_back(number);
+        }
+    }
+
+    /// A host must not admit one that it knows to be removed.
+    fn check_admitted(&mut self, number: usize) {
+        let host = &mut self.hosts[number];
+        let Some(process) = &mut host.process else { return };
+        let removed: Vec<_> =
+            process.node().state().iter().flat_map(|state| &state.removed).copied().collect();
+        if let Some(admitted) = removed.into_iter().find(|node| process.network().lists(*node)) {
+            let node = host.node;
+            let message = format!("host {} admits host {}, which it knows to be removed", node.0, admitted.0);
+            self.fail_at_end(Err(Finding::new("access", message).nodes([node, admitted])));
         }
     }
 
@@ -126,5 +146,18 @@ impl Simulation<'_, Cluster> {
     /// Keeps a violation until the end of the run. It may lead to a greater one, or follow from one.
     pub(super) fn fail_at_end(&mut self, result: Result<(), Finding>) {
         self.system.checkers.note_for_end(self.true_time(), result);
+    }
+}
+
+/// Whether an input makes a leader transfer leadership.
+fn asks_for_transfer(input: &Input) -> bool {
+    let is_transfer = |request: &Request| matches!(request, Request::TransferLeader { .. });
+    match input {
+        Input::ShutDown => true,
+        Input::Request { request, .. } => is_transfer(request),
+        Input::Deliver(message, _) => {
+            matches!(&message.body, Body::Forward { request, .. } if is_transfer(request))
+        }
+        _ => false,
     }
 }

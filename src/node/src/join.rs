@@ -197,6 +197,11 @@ impl Join {
         self.members.iter().chain(peers).find(|member| member.node == node)?.key
     }
 
+    /// Whether the node waits for the answer of `node` to its request.
+    pub(crate) fn waits_for(&self, node: NodeId) -> bool {
+        self.is_asking() && self.asked == Some(node)
+    }
+
     /// Adds members that discovery has found. The configured peers stay in the list.
     pub(crate) fn add_discovered(&mut self, found: Vec<Member>, ctx: &mut Context<'_>) {
         if self.members.is_empty() {
@@ -268,6 +273,11 @@ impl Join {
             }
             _ => {}
         }
+    }
+
+    /// The member whose refusal no other one has confirmed yet.
+    pub(crate) fn refused_by(&self) -> Option<NodeId> {
+        self.refused_by.filter(|_| !self.is_for_level)
     }
 
     fn may_be_removed(&self) -> bool {

@@ -273,13 +273,14 @@ impl Node {
     fn settle_turn(&mut self, now: Now, out: &mut Effects) {
         self.set_clock(now, out);
         let is_first = std::mem::take(&mut self.fresh);
-        let leader = self.leader();
+        let (leader, is_replica_outdated) = (self.leader(), self.is_replica_outdated());
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         self.forwards.expire(leader, ctx);
         self.controller.advance_clock(ctx);
         if !self.agent.must_end_runs() {
             let is_served = self.agent.is_served(ctx.now.boot);
-            self.join.advance(ctx, self.agent.members(), self.controller.state(), leader, is_served);
+            let replica = self.controller.state().filter(|_| !is_replica_outdated);
+            self.join.advance(ctx, self.agent.members(), replica, leader, is_served);
         }
         for _ in 0..LOOPBACK_ROUNDS_MAX {
             if self.me.required_level.is_some() {
@@ -316,9 +317,7 @@ impl Node {
             *out = Effects::default();
             return out.events.push(Event::BelowLevel { cluster, own: self.level() });
         }
-        if is_first && self.is_former_voter() {
-            out.directory = Some(self.members());
-        }
+        self.correct_directory(is_first, out);
         self.continue_shutdown(out);
         self.controller.end_turn(&mut Context { now: self.now, me: &mut self.me, out });
     }
@@ -375,10 +374,12 @@ impl Node {
             if let Body::Joined { members } = &body
                 && cluster != ClusterId(0)
             {
-                self.agent.replace_members(members.clone(), ctx);
+                self.agent.replace_members(members.clone(), Revision(0), ctx);
             }
             return self.join.answered(cluster, from, body, ctx);
         }
+        let body = self.refusal_in_redirect(from, &body).unwrap_or(body);
+        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         match body {
             Body::Raft(message) => self.controller.raft_message(from, *message, ctx),
             Body::SnapshotChunk(chunk) => self.controller.snapshot_chunk(from, chunk, ctx),
@@ -387,13 +388,7 @@ impl Node {
             }
             Body::Forward { ticket, caller, request } => {
                 let requester = Requester { caller, reply_to: ReplyTo::Member { node: from, ticket } };
-                match self.controller.as_leader() {
-                    Some(mut leader) => leader.request(requester, *request, ctx),
-                    None => {
-                        ctx.hit(Probe::ForwardedToNonLeader);
-                        ctx.answer(requester, Err(RequestError::NoLeader));
-                    }
-                }
+                self.forwarded_request(requester, *request, out);
             }
             Body::Forwarded { ticket, reply } => self.forwards.answered(from, ticket, *reply, ctx),
             Body::Heartbeat(heartbeat) => match self.controller.as_leader() {
@@ -487,11 +482,28 @@ impl Node {
         ctx.answer_peer(peer, Body::NotLeader { leader, members });
     }
 
+    fn forwarded_request(&mut self, requester: Requester, request: Request, out: &mut Effects) {
+        let is_removed = self.is_user_of_removed_host(requester.caller);
+        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
+        match self.controller.as_leader() {
+            _ if is_removed => ctx.answer(requester, Err(RequestError::UnknownCaller)),
+            Some(mut leader) => leader.request(requester, request, ctx),
+            None => {
+                ctx.hit(Probe::ForwardedToNonLeader);
+                ctx.answer(requester, Err(RequestError::NoLeader));
+            }
+        }
+    }
+
     fn request(&mut self, ticket: Ticket, caller: Caller, request: Request, out: &mut Effects) {
         let leader = self.other_leader();
         let requester = Requester { caller: Some(caller), reply_to: ReplyTo::Local(ticket) };
         let has_roles = self.recorded_key(self.id()).is_some();
+        let is_removed = self.is_user_of_removed_host(requester.caller);
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
+        if is_removed {
+            return ctx.answer(requester, Err(RequestError::UnknownCaller));
+        }
         if request.level() > ctx.level() {
             let (own, held_back_by) = (ctx.level(), vec![ctx.id()]);
             return refuse_below_level(&request, own, held_back_by, requester, ctx);

@@ -105,6 +105,8 @@ pub struct AgentRecord {
     pub assignments_revision: Revision,
     /// The member directory, for finding the leader after a restart.
     pub members: Vec<Member>,
+    /// The revision at which a leader last changed `members`, or 0. A replica before it has older members.
+    pub members_revision: Revision,
     /// The host has left another cluster, and must end all VMs before it joins this one.
     pub must_end_runs: bool,
     /// The last cluster that the host has left, or 0. An old invite must not bring the host back.

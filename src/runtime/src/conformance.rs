@@ -108,6 +108,7 @@ fn written_batch_is_loaded(place: &mut impl DiskPlace) {
     let agent = AgentRecord {
         assignments_revision: Revision(4),
         members: vec![Member::at(NodeId(2), "[::1]:7001")],
+        members_revision: Revision(3),
         must_end_runs: true,
         left: ClusterId(9),
     };
@@ -317,6 +318,7 @@ fn random_batch(rng: &mut Rng, stored: &Stored) -> WriteBatch {
         batch.agent = Some(AgentRecord {
             assignments_revision: Revision(rng.u64()),
             members: members.collect(),
+            members_revision: Revision(rng.u64()),
             must_end_runs: rng.ratio(1, 2),
             left: ClusterId(rng.below(3)),
         });

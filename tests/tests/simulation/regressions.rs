@@ -37,10 +37,10 @@ const FOUND: [(&str, u64, &str); 22] = [
 
 fn holds(scenario: &Scenario, seed: u64, found: &str) {
     let report = Blixard::default().run(scenario, seed, None);
-    let name = &scenario.name;
+    let (name, is_beyond_limits) = (&scenario.name, scenario.expect.outcome == Outcome::Inconclusive);
     assert_eq!(
         report.outcome,
-        Outcome::Held,
+        if is_beyond_limits { Outcome::Inconclusive } else { Outcome::Held },
         "found before: {found}\n{}",
         output::summary(&report, &format!("scenarios/{name}.toml"), &[])
     );

@@ -57,6 +57,11 @@ impl Persistence {
             .is_some_and(|identity| identity.cluster.0 != 0)
     }
 
+    /// The members that a leader has named to the host's agent.
+    pub(crate) fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.stored.iter().flat_map(|stored| &stored.agent.members).map(|member| member.node)
+    }
+
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.stored
             .iter()

@@ -2,7 +2,7 @@
 
 use super::Agent;
 use crate::context::Context;
-use crate::ids::{Incarnation, NodeId};
+use crate::ids::{Incarnation, NodeId, Revision};
 use crate::key::Key;
 use crate::member::{self, Member, Peer};
 
@@ -10,6 +10,11 @@ impl Agent {
     /// The member directory.
     pub(crate) fn members(&self) -> &[Member] {
         &self.record.members
+    }
+
+    /// The revision at which a leader last changed the directory.
+    pub(crate) fn members_revision(&self) -> Revision {
+        self.record.members_revision
     }
 
     /// Whether the node may not be a member, because only other members have named it.
@@ -33,26 +38,30 @@ impl Agent {
         let mut members = self.record.members.clone();
         member::merge_named_by(from, &mut members, &self.unconfirmed, named);
         self.unconfirmed.extend(members[self.record.members.len()..].iter().map(|member| member.node));
-        self.set_members(members, ctx);
-    }
-
-    /// Uses the directory of a leader.
-    pub(crate) fn replace_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
-        if !members.is_empty() {
-            // The network may have got another directory since, from an old replica or from a redirect.
-            ctx.out.directory = Some(members.clone());
-            if !std::mem::take(&mut self.unconfirmed).is_empty() {
-                self.write_record(ctx);
-            }
-            self.set_members(members, ctx);
-        }
-    }
-
-    fn set_members(&mut self, members: Vec<Member>, ctx: &mut Context<'_>) {
         if members != self.record.members {
             self.record.members = members;
             self.write_record(ctx);
             ctx.out.directory = Some(self.record.members.clone());
+        }
+    }
+
+    /// Uses the directory that a leader had at `revision`.
+    pub(crate) fn replace_members(
+        &mut self,
+        members: Vec<Member>,
+        revision: Revision,
+        ctx: &mut Context<'_>,
+    ) {
+        if members.is_empty() {
+            return;
+        }
+        // The network may have got another directory since, from an old replica or from a redirect.
+        ctx.out.directory = Some(members.clone());
+        // Older versions store no revision.
+        let is_new = members != self.record.members || self.record.members_revision == Revision(0);
+        if !std::mem::take(&mut self.unconfirmed).is_empty() || is_new {
+            (self.record.members, self.record.members_revision) = (members, revision);
+            self.write_record(ctx);
         }
     }
 }

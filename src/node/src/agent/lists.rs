@@ -53,7 +53,7 @@ impl Agent {
         if self.vms.values().any(|local| self.depends_on_lists(local)) {
             self.list_at = now + RETRY_AFTER;
         }
-        self.reconcile(ctx);
+        // Decisions wait for the end of the turn. An exit among its later inputs would seem to end a new start.
         if self.has_lease(now) {
             self.extend(ctx);
         }

@@ -466,7 +466,7 @@ impl Agent {
         if lease_end <= now {
             ctx.hit(Probe::AckTooLate);
             // The next heartbeat confirms this answer, so the leader does not repeat the directory soon.
-            self.replace_members(ack.members, ctx);
+            self.replace_members(ack.members, ack.revision, ctx);
             return;
         }
         if !self.is_newest(&ack, ctx) {
@@ -482,7 +482,7 @@ impl Agent {
         self.last_contact = now;
         self.served = Some(now);
         self.tried.clear();
-        self.replace_members(ack.members, ctx);
+        self.replace_members(ack.members, ack.revision, ctx);
         let has_spec = |new: &Assignment| {
             let old = self.vms.get(&new.run.vm).and_then(LocalVm::assignment);
             new.spec.is_some()

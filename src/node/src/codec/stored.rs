@@ -42,7 +42,7 @@ message!(LogEntry { 1 index, 2 term, 3 kind, 4 data });
 numbered!(EntryKind { Command = 1, Membership = 2 });
 message!(Snapshot { 1 index, 2 term, 3 membership, 4 data });
 message!(Membership { 1 voters, 2 voters_outgoing, 3 learners, 4 learners_next });
-message!(AgentRecord { 1 assignments_revision, 2 members, 3 must_end_runs, 4 left as fixed });
+message!(AgentRecord { 1 assignments_revision, 2 members, 3 must_end_runs, 4 left as fixed, 5 members_revision });
 message!(SnapshotPiece { 1 number, 2 data });
 // Snapshots and their parts have records of their own.
 message!(WriteBatch { 1 identity, 2 append, 3 hard_state, 4 agent } ..Self::default());

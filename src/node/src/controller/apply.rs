@@ -115,6 +115,9 @@ impl Controller {
             leader.hosts_to_wake.extend(applied.changed_hosts);
             match command.action {
                 Action::AddHost { node, .. } => leader.leases.watch(node, ctx.now.boot),
+                Action::MarkHostAvailable { node } if has_effect => {
+                    leader.leases.marked_available(node, ctx.now.boot);
+                }
                 Action::SetLease { .. } | Action::EndEarlierLeases => {
                     leader.leases.length_changed(ctx.now.boot);
                 }

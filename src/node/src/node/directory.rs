@@ -1,6 +1,9 @@
 //! The member directory of a node: that of its replica, or the one that a leader has given to its agent.
+//!
+//! The daemon admits all hosts of the directory. So it has none that the node knows to be removed.
 
 use super::Node;
+use crate::effects::Effects;
 use crate::ids::NodeId;
 use crate::member::Member;
 
@@ -8,31 +11,52 @@ impl Node {
     /// The member directory as the node knows it, voters first.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
-        match self.controller.state().filter(|_| !self.is_served_as_worker()) {
+        let mut members = self.agent.members().to_vec();
+        match self.state().filter(|_| !self.is_served_as_worker() && !self.is_replica_outdated()) {
             Some(state) if self.is_former_voter() => {
-                let mut members = self.agent.members().to_vec();
                 let is_missing = |old: &Member| self.agent.members().iter().all(|new| new.node != old.node);
                 members.extend(state.directory(&[]).into_iter().filter(is_missing));
-                members
             }
-            Some(state) => state.directory(self.controller.voters()),
-            None => self.agent.members().to_vec(),
+            Some(state) => return state.directory(self.controller.voters()),
+            None => {}
         }
+        members.retain(|member| !self.is_removed(member.node));
+        members
     }
 
     /// The directory for the network after a redirect to `leader`, if the replica may hide that leader's address.
     /// A voter that was demoted while it was away does not know that its replica is outdated.
-    ///
-    /// The daemon admits all hosts of this directory, so it has none that either source knows to be removed.
     pub(super) fn members_to_reach(&self, leader: NodeId) -> Option<Vec<Member>> {
         let state = self.state()?;
         let is_unknown = !state.hosts.contains_key(&leader) && !state.removed.contains(&leader);
-        let members = self.agent.members().iter().filter(|member| !state.removed.contains(&member.node));
-        (is_unknown || state.revision < self.assignments_revision()).then(|| members.cloned().collect())
+        (is_unknown || state.revision < self.assignments_revision()).then(|| self.agent.members().to_vec())
+    }
+
+    /// Corrects the directory that a turn gives to the network. The replica and the agent each give their own.
+    pub(super) fn correct_directory(&self, is_first_turn: bool, out: &mut Effects) {
+        if (is_first_turn && self.is_former_voter())
+            || (out.directory.is_some() && self.is_replica_outdated())
+        {
+            out.directory = Some(self.members());
+        }
+        if let Some(members) = &mut out.directory {
+            members.retain(|member| !self.is_removed(member.node));
+        }
+    }
+
+    /// Whether the members have changed since the end of the replica, and no leader updates it.
+    pub(super) fn is_replica_outdated(&self) -> bool {
+        self.state().is_some_and(|state| state.revision < self.agent.members_revision())
+            && self.controller.leader().is_none()
+    }
+
+    /// Whether the replica says that a host was removed. That stays true, however old the replica is.
+    pub(super) fn is_removed(&self, node: NodeId) -> bool {
+        self.state().is_some_and(|state| state.removed.contains(&node))
     }
 
     /// Whether the node has a replica that no leader updates. Its addresses may be outdated.
-    pub(super) fn is_former_voter(&self) -> bool {
+    fn is_former_voter(&self) -> bool {
         self.state().is_some() && !self.membership().contains(self.id())
     }
 }

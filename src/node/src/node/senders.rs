@@ -1,6 +1,7 @@
 //! Checks whether the sender of a message is the node that it claims to be, and a member.
 
 use super::Node;
+use crate::access::Caller;
 use crate::agent::Agent;
 use crate::context::Context;
 use crate::controller::Controller;
@@ -38,7 +39,8 @@ impl Node {
     ///
     /// If hosts have keys, only those that this node knows can prove to be members. A node that was
     /// away asks them for the newer ones. If all of them were removed meanwhile, an operator has to
-    /// name a member with its key.
+    /// name a member with its key. That one may only answer, because the configuration still names it
+    /// after its removal.
     ///
     /// Without keys, a node without a leader cannot know. All members that it knows may have been
     /// replaced while it was away, and the new ones have to reach it. Heartbeats are accepted from
@@ -46,11 +48,29 @@ impl Node {
     /// all members.
     pub(super) fn is_stranger(&self, from: NodeId, body: &Body) -> bool {
         if self.recorded_key(self.id()).is_some() {
-            let is_named = self.join.key_of(from, &self.me.config.peers).is_some();
+            let is_named =
+                self.join.waits_for(from) && self.join.key_of(from, &self.me.config.peers).is_some();
             return !self.lists(from) && !is_named;
         }
         let has_leader = self.controller.leader().is_some() || self.agent.is_served(self.now.boot);
         has_leader && !matches!(body, Body::Heartbeat(_)) && !self.lists(from)
+    }
+
+    /// Whether the caller is a user of another host that was removed. A member that has missed the removal still
+    /// takes that host for an admin, and passes its requests on.
+    pub(super) fn is_user_of_removed_host(&self, caller: Option<Caller>) -> bool {
+        matches!(caller, Some(Caller::User { node, .. }) if node != self.id() && self.is_removed(node))
+    }
+
+    /// Without keys, a worker refuses nobody. Its redirect confirms a refusal instead, if it follows the member
+    /// that has refused, and does not list this node.
+    pub(super) fn refusal_in_redirect(&self, from: NodeId, body: &Body) -> Option<Body> {
+        let Body::NotLeader { leader: Some(leader), members } = body else { return None };
+        let is_asked = self.join.waits_for(from) && self.join.refused_by() == Some(*leader);
+        let lists = |node| members.iter().any(|member| member.node == node);
+        let confirms = is_asked && self.recorded_key(self.id()).is_none() && lists(from) && !lists(self.id());
+        let reason = || RequestError::IdTaken { node: self.id() }.to_string();
+        confirms.then(|| Body::Refused { reason: reason(), below: None })
     }
 
     /// Whether the replicated state or the member directory has a node.
@@ -60,7 +80,7 @@ impl Node {
                 || self.controller.membership().contains(node)
         };
         node == self.id()
-            || (is_replicated() && !self.is_served_as_worker())
+            || (is_replicated() && !self.is_served_as_worker() && !self.is_replica_outdated())
             || self.agent.members().iter().any(|member| member.node == node)
     }
 

@@ -70,9 +70,8 @@ fn restarted_member_announces_itself_to_the_leader_that_serves_it() {
 
 const REMOVED: u64 = 4;
 
-/// A voter whose replica has the hosts 1 and 2, and ends at `revision`. Its agent has been told of `told` at
-/// revision 10. It gets a redirect to `leader`.
-fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent {
+/// The disk of a voter whose replica has the hosts 1 and 2, and ends at `revision`.
+fn disk_of_voter(revision: u64) -> Stored {
     let (mut disk, mut state) =
         (TestAgent::open().disk, State::new(CLUSTER, Settings::default(), Revision(1)));
     for ((node, incarnation), index) in [(1, 1), (2, 2), (HOST.0, 5)].into_iter().zip(revision - 2..) {
@@ -84,6 +83,12 @@ fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent 
     let membership = Membership { voters: nodes(&[1, 2, HOST.0]), ..Membership::default() };
     disk.snapshot = Some(Snapshot { index: revision, term: 1, membership, data: encode_state(&state) });
     disk.hard_state = HardState { term: 1, vote: 0, commit: revision };
+    disk
+}
+
+/// That voter, whose agent has been told of `told` at revision 10. It gets a redirect to `leader`.
+fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent {
+    let mut disk = disk_of_voter(revision);
     disk.agent.members = told;
     let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
     agent.run(INSTANT).directory = None;
@@ -104,6 +109,34 @@ fn redirect_does_not_bring_back_a_removed_host() {
     assert_eq!(redirected_voter(20, told, REMOVED).directory, None);
     // Only the agent knows that host 2 is gone.
     assert_eq!(redirected_voter(9, members(&[1, 3]), 1).directory, Some(members(&[1, 3])));
+}
+
+#[test]
+fn outdated_member_does_not_bring_back_a_removed_host() {
+    assert_eq!(redirected_voter(20, members(&[1, 2]), REMOVED).directory, Some(members(&[1, 2])));
+}
+
+#[test]
+fn old_replica_does_not_bring_back_a_removed_host_after_a_restart() {
+    // The replica has host 2, and the directory of a leader at revision 10 does not.
+    for (revision, is_member) in [(9, false), (10, true)] {
+        let mut agent = TestAgent::reopen(disk_of_voter(revision), Time(0), 2);
+        agent.run(INSTANT);
+        let ack = HeartbeatAck { members: members(&[1, HOST.0]), ..agent.ack(&agent.last_heartbeat()) };
+        agent.acknowledge(1, ack);
+        let mut agent = TestAgent::reopen(agent.disk, Time(0), 3);
+        agent.run(secs(1));
+        let has_host = |members: &[Member]| members.iter().any(|member| member.node == NodeId(2));
+        assert_eq!(agent.directory.as_deref().map(has_host), Some(is_member), "with a replica at {revision}");
+    }
+}
+
+#[test]
+fn record_of_an_older_version_gets_the_revision_of_an_unchanged_directory() {
+    let mut agent = TestAgent::with_first_heartbeat();
+    let ack =
+        HeartbeatAck { members: agent.disk.agent.members.clone(), ..agent.ack(&agent.last_heartbeat()) };
+    assert_eq!(agent.acknowledge(1, ack).disk.agent.members_revision, Revision(10));
 }
 
 #[test]
@@ -244,6 +277,18 @@ fn refusal_ends_a_member_only_if_the_next_one_confirms_it() {
             agent.complete(Ok(Done::Stopped)).set_running([]).run(SECOND * 2);
         }
         assert_eq!(agent.events, [event]);
+    }
+}
+
+#[test]
+fn without_keys_a_redirect_confirms_the_refusal_of_its_leader() {
+    for (leader, listed, confirms) in
+        [(1, &[1, 2][..], true), (3, &[1, 2, 3], false), (1, &[1, 2, HOST.0], false), (1, &[], false)]
+    {
+        let mut agent = restarted();
+        agent.run(INSTANT).deliver(1, refused(None)).run(INSTANT);
+        agent.deliver(2, not_leader(Some(NodeId(leader)), listed));
+        assert_eq!(agent.disk.agent.must_end_runs, confirms, "to {leader}, with {listed:?}");
     }
 }
 

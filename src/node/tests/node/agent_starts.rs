@@ -430,3 +430,17 @@ fn start_that_only_a_list_confirms_counts_as_a_restart() {
     agent.set_running([running(1, 1)]).run(secs(11));
     assert_eq!(agent.report_of(1).restarts, 1);
 }
+
+/// A daemon that has stood still gets both in one turn.
+#[test]
+fn old_exit_behind_a_list_does_not_end_the_next_start() {
+    let mut agent = TestAgent::running(to_run_with_policy(RestartPolicy::Always));
+    agent.running = None;
+    agent.run(secs(21));
+    let last = agent.lists.len() - 1;
+    agent.complete_list(last - 1, Vec::new()).expect_requests([]);
+    agent.now = agent.now + SECOND;
+    let list = Input::HypervisorDone { op: agent.lists[last].1, result: Ok(Done::Listed(Vec::new())) };
+    agent.turn_of(vec![list, exited(run(1, 1), Exit::Crashed, "")]).expect_requests(["start 1/1"]);
+    agent.complete(Ok(Done::Started)).expect_phase(Phase::Running);
+}

@@ -224,6 +224,28 @@ fn every_member_gives_a_person_what_the_role_permits() {
     }
 }
 
+/// The worker has no replica. It stands for any member that has missed the removal.
+#[test]
+fn removed_host_is_no_admin_through_any_member() {
+    let (mut cluster, leader, [follower, _]) = Cluster::three();
+    (4..=7).for_each(|id| cluster.add(id));
+    cluster.run(secs(10));
+    let workers: Vec<_> = (4..=7).filter(|id| cluster.node(*id).state().is_none()).collect();
+    let (worker, removed) = (workers[0], Caller::root(NodeId(workers[1])));
+    assert!(ask(&mut cluster, worker, removed, read(Read::People)).is_ok());
+    cluster.write(remove_host(workers[1])).unwrap();
+    cluster.run(secs(10));
+    for to in [leader, follower, worker] {
+        let write = Request::Write { id: cluster.next_id(), write: grant("mallory", UserRole::Admin, LOGIN) };
+        let stale = Request::Read { read: Read::People, consistency: Consistency::Stale };
+        for request in [write, stale, read(Read::People)] {
+            assert_eq!(ask(&mut cluster, to, removed, request), Err(RequestError::UnknownCaller), "at {to}");
+        }
+    }
+    let backup = Request::Backup { from: Revision(0) };
+    assert_eq!(ask(&mut cluster, follower, removed, backup), Err(RequestError::UnknownCaller));
+}
+
 #[test]
 fn request_of_a_stranger_is_not_logged() {
     let (mut cluster, leader, _) = Cluster::three();

@@ -26,6 +26,8 @@ pub(super) struct Process {
     pub(super) leader: Option<NodeId>,
     /// The addressee of the last heartbeat, until anything else is heard.
     pub(super) asked: Option<NodeId>,
+    /// The addressee of the last request to join, and the time until which the host certainly waits for it.
+    asked_to_join: (Option<NodeId>, Time),
     redirects: u32,
     hints: u32,
     pub(super) is_welcome: bool,
@@ -47,6 +49,7 @@ impl Process {
     /// Notes that the host has something new to announce.
     pub(super) fn has_news(&mut self, now: Time) {
         (self.announced, self.changed, self.pauses_from) = (now, now, now);
+        self.asked_to_join.1 = now;
     }
 }
 
@@ -66,13 +69,16 @@ impl Scene<'_> {
 
     /// Whether the host has to believe a message, or has to ignore it. None if it cannot know.
     pub(super) fn trust(&self, message: &Message, credentials: Credentials) -> Option<bool> {
-        let from = message.from;
+        let (from, (asked, until)) = (message.from, self.process.asked_to_join);
+        let is_only_configured = !has(&self.told, from) && !has(&self.process.named, from);
         if message.cluster != self.cluster.id {
             Some(false)
         } else if !self.knows(from) {
-            let may_remember =
-                if self.is_member() { has(&self.replica, from) && !self.is_served() } else { from.0 < 90 };
+            let may_remember = !self.is_member() && from.0 < 90;
             (!may_remember).then_some(false)
+        } else if self.is_member() && is_only_configured && (asked != Some(from) || self.now() >= until) {
+            // It may have been removed since, so it may only answer.
+            (asked != Some(from)).then_some(false)
         } else if credentials.key != key(from) {
             Some(false)
         } else if message.incarnation != Incarnation(from.0) {
@@ -87,6 +93,7 @@ impl Scene<'_> {
         let (from, now, is_ending) =
             (message.from, self.now(), self.disk.agent.must_end_runs || self.is_ending);
         let process = &mut self.process;
+        process.asked_to_join.1 = now;
         match &message.body {
             Body::HeartbeatAck(ack) if !is_ending => return self.acknowledged(from, ack, out),
             Body::Joined { members } => {
@@ -177,7 +184,9 @@ impl Scene<'_> {
         let has_address = |node| has(network, node) || has(&self.config.peers, node);
         let lacks_address = out.sends.iter().any(|(to, _)| self.knows(*to) && !has_address(*to));
         let is_changed = out.directory.is_some() && !self.told.iter().all(|member| network.contains(member));
+        let is_removed = |member: &Member| has(&self.replica, member.node) && !self.knows(member.node);
         rules(&[
+            (network.iter().any(is_removed), "admits a host of its old replica that was removed since"),
             (!stored, "does not have exactly the leader's last directory on its disk"),
             (is_changed, "changes addresses that a leader has confirmed"),
             (lacks_address, "sends to a member whose address its network lacks"),
@@ -212,6 +221,7 @@ impl Scene<'_> {
             Body::Join(spec) => {
                 let is_early = now < process.pauses_from + SECOND;
                 (process.announced, process.pauses_from) = (now, now);
+                process.asked_to_join = (Some(to), if process.is_welcome { now } else { now + SECOND });
                 let offers = |name: &String| spec.labels.keys().any(|label| label.ends_with(name));
                 let is_true = (&spec.address, spec.key(), spec.level())
                     == (&self.config.host.address, key(WORKER), self.config.feature_level);

@@ -93,6 +93,9 @@ impl Clients {
         let is_full = self.open.values().filter(|(_, fate)| is_queued(fate)).count() >= max;
         let as_admin = permit(state, *caller, UserRole::Admin);
         match *request {
+            _ if matches!(caller, Some(Caller::User { node, .. }) if state.removed.contains(node)) => {
+                Fate::Answered(Err(Error::UnknownCaller))
+            }
             Request::Read { consistency: Consistency::Stale, .. } if through.is_none() => {
                 Fate::Read { is_queued: false }
             }

@@ -69,6 +69,7 @@ impl Batches {
         let agent = AgentRecord {
             assignments_revision: Revision(rng.below(*term)),
             members: (1..rng.below(5)).map(member).collect(),
+            members_revision: Revision(*term),
             must_end_runs: rng.ratio(1, 2),
             left: ClusterId(rng.below(3)),
         };

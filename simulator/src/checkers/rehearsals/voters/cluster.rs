@@ -6,6 +6,7 @@ use blixard_node::ids::NodeId;
 use blixard_node::input::Input;
 use blixard_node::key::Credentials;
 use blixard_node::message::{Body, Message};
+use blixard_node::probes::Probe;
 use blixard_node::request::Request;
 use blixard_node::time::{Duration, Now, Time, WallMs};
 use blixard_runtime::run_turn;
@@ -109,11 +110,13 @@ impl Cluster {
             self.terms[at].transferred = self.now;
         }
         let joins: Vec<_> = host.inbox.iter().filter_map(announcement).collect();
+        let late_leases = node.probes().count(Probe::AckTooLate);
         run_turn(node, Now { boot: self.now, wall: WallMs(0) }, host.inbox.drain(..), &mut out);
         let written = self.now + if out.writes.snapshot_part.is_some() { PART } else { Duration::ZERO };
         host.due = node.deadline().map(|due| due.max(written));
-        // A leader's answers to itself do not cross the network.
-        if before.is_leader && node.lease_end() > Some(self.now) {
+        // A leader's answers to itself do not cross the network. One that comes too late is a grant as well.
+        let is_late = node.probes().count(Probe::AckTooLate) > late_leases;
+        if before.is_leader && (node.lease_end() > Some(self.now) || is_late) {
             self.terms[at].granted[at] = self.now;
         }
         // A welcome after an entry may be meant for an earlier process.

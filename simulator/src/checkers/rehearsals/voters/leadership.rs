@@ -56,7 +56,7 @@ impl Cluster {
         let wait = wait(&state.settings);
         let free = (notes.elected + Duration(wait.0 / 2)).max(notes.transferred + TIMEOUT);
         for (other, id) in (1..=self.hosts.len() as u64).map(NodeId).enumerate() {
-            // Two leaders may have proposed its return. The wait begins with the second entry.
+            // The wait begins with the entry that marks it available.
             let is_about_it = |action: &Action| matches!(action, Action::MarkHostLost { node } | Action::MarkHostAvailable { node } if *node == id);
             let is_pending =
                 view.applied < view.last_index && self.ledger.after(view.term, view.applied).any(is_about_it);

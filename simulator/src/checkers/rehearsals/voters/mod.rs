@@ -225,8 +225,9 @@ fn person() -> PersonName {
     PersonName::new("alice").expect("invariant: the name is valid")
 }
 
+/// Root on a host that is never removed, or a person.
 fn caller(rng: &mut Rng) -> Caller {
-    choose(rng, &[Caller::root(NodeId(1)), Caller::Key(PERSON)])
+    choose(rng, &[Caller::root(NodeId(99)), Caller::Key(PERSON)])
 }
 
 fn is_admin(caller: Caller, state: &State) -> bool {

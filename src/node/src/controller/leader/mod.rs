@@ -134,10 +134,7 @@ impl Leader<'_> {
                 ctx.hit(Probe::HostLost);
                 ctx.event(Event::HostLost { node });
             }
-            Task::MarkAvailable(node) => {
-                self.leader_state.leases.marked_available(node, ctx.now.boot);
-                ctx.hit(Probe::HostAvailableAgain);
-            }
+            Task::MarkAvailable(_) => ctx.hit(Probe::HostAvailableAgain),
             Task::UpdateHost(_)
             | Task::RecordReports(_)
             | Task::RecordVolumes(_)

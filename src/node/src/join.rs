@@ -203,13 +203,21 @@ impl Join {
     }
 
     /// Adds members that discovery has found. The configured peers stay in the list.
-    pub(crate) fn add_discovered(&mut self, found: Vec<Member>, ctx: &mut Context<'_>) {
+    ///
+    /// Anybody can get into the results of discovery, and could use this node's invite. So an invited node takes
+    /// only new addresses of the members that it knows. Those have to prove their keys.
+    pub(crate) fn add_discovered(&mut self, mut found: Vec<Member>, ctx: &mut Context<'_>) {
         if self.members.is_empty() {
             self.members.clone_from(&ctx.me.config.peers);
         }
         let before = self.members.clone();
+        let is_known = |found: &Member| before.iter().any(|known| known.node == found.node);
+        ctx.hit_if(!found.iter().all(is_known), Probe::FoundWhileJoining);
+        let config = &ctx.me.config;
+        if config.host.key().is_some() && config.peers.iter().any(|peer| peer.key.is_some()) {
+            found.retain(is_known);
+        }
         member::merge(&mut self.members, found);
-        ctx.hit_if(self.members.len() > before.len(), Probe::FoundWhileJoining);
         if self.members != before {
             ctx.out.directory = Some(self.members.clone());
         }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::key::Key;
 use blixard_node::member::Peer;
+use blixard_node::message::Body;
 
 /// Where a node is, and the key by which to recognise it there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub struct AddressBook<A> {
     members: BTreeMap<NodeId, Entry<A>>,
     /// Nodes that are connected to this one, members or not.
     connected: BTreeMap<Peer, Connected<A>>,
+    /// The nodes that the operator has named. They may have been removed since, so they do not count as members.
+    configured: BTreeMap<NodeId, Address<A>>,
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +49,7 @@ struct Connected<A> {
 /// The connection to use for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
-    /// Connection to a member.
+    /// Connection to a member, or to a node that the operator has named.
     Member(NodeId),
     /// Connection to a node that is not in the member directory.
     Guest(Peer),
@@ -54,7 +57,7 @@ pub enum Route {
 
 impl<A> Default for AddressBook<A> {
     fn default() -> Self {
-        Self { members: BTreeMap::new(), connected: BTreeMap::new() }
+        Self { members: BTreeMap::new(), connected: BTreeMap::new(), configured: BTreeMap::new() }
     }
 }
 
@@ -62,6 +65,11 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     /// The most connected nodes beyond the number of members. Others get no answer until a node
     /// disconnects.
     pub const GUESTS_MAX: usize = 256;
+
+    /// Sets the nodes that can be asked to let this one join, even if no directory lists them.
+    pub fn configure(&mut self, peers: impl IntoIterator<Item = (NodeId, Address<A>)>) {
+        self.configured = peers.into_iter().collect();
+    }
 
     /// Replaces the member directory.
     pub fn list(&mut self, members: impl IntoIterator<Item = (NodeId, Option<Incarnation>, Address<A>)>) {
@@ -123,6 +131,17 @@ impl<A: Clone + PartialEq> AddressBook<A> {
         }
     }
 
+    /// Route and address for a message.
+    ///
+    /// A request to join may carry an invite. So it never goes to a node that only claims the ID.
+    #[must_use]
+    pub fn route(&self, to: NodeId, body: &Body) -> Option<(Route, &Address<A>)> {
+        if matches!(body, Body::Join(_)) && !self.members.contains_key(&to) {
+            return Some((Route::Member(to), self.configured.get(&to)?));
+        }
+        self.to_node(to)
+    }
+
     /// Route and address for a node ID. Members take precedence over other connected nodes.
     #[must_use]
     pub fn to_node(&self, node: NodeId) -> Option<(Route, &Address<A>)> {
@@ -148,7 +167,7 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     #[must_use]
     pub fn has(&self, route: Route) -> bool {
         match route {
-            Route::Member(node) => self.members.contains_key(&node),
+            Route::Member(node) => self.members.contains_key(&node) || self.configured.contains_key(&node),
             Route::Guest(peer) => self.connected.contains_key(&peer),
         }
     }
@@ -187,6 +206,16 @@ mod tests {
 
     fn address(book: &AddressBook<&'static str>, node: NodeId) -> Option<&'static str> {
         book.to_node(node).map(|(_, address)| address.at)
+    }
+
+    #[test]
+    fn configured_node_gets_only_requests_to_join_and_is_no_member() {
+        let (mut book, join) = (book(), Body::Join(Box::default()));
+        book.configure([(N2, at("older:1")), (NodeId(3), at("inviter:1"))]);
+        assert_eq!((book.route(NodeId(3), &Body::WakeUp), book.members().count()), (None, 1));
+        assert!([3, 4].into_iter().all(|node| book.connected(peer(node, 1), at("stranger:1"))));
+        let places = [2, 3, 4].map(|node| book.route(NodeId(node), &join).map(|(_, address)| address.at));
+        assert_eq!(places, [Some("old:1"), Some("inviter:1"), None]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Clusters that are restored: from a voter that still has its disk, and from a backup.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 
-fn run(args: &[&str]) -> Output {
+pub(super) fn run(args: &[&str]) -> Output {
     let output = Command::new(blixard()).env_clear().arg("cluster").args(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     output
@@ -28,7 +28,7 @@ fn back_up(cluster: &Cluster, member: u64, file: &Path) -> Value {
     saved
 }
 
-fn invite(cluster: &Cluster, by: u64, node: u64) -> String {
+pub(super) fn invite(cluster: &Cluster, by: u64, node: u64) -> String {
     let node = node.to_string();
     let output = run(&["invite", &node, "--no-wait", "--server", cluster.address(by)]);
     let said = String::from_utf8(output.stderr).unwrap();
@@ -115,6 +115,24 @@ async fn backup_is_restored_on_another_machine() {
     assert!(living.values().all(|run| run.host == 2), "{living:?}");
     expect_secret(&cluster, 2).await;
     cluster.journals.assert_never_twice();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_node_takes_an_unused_id_and_its_files_belong_to_the_daemon() {
+    let cluster = Cluster::one().await;
+    let (file, new) = (cluster.folder().join("backup"), cluster.folder().join("new"));
+    back_up(&cluster, 1, &file);
+    fs::create_dir(&new).unwrap();
+    // Only root can do that. For others, the check of the owners below says nothing.
+    chown(&new, Some(12_345), None).ok();
+    let restore = |id| ["restore", file.to_str().unwrap(), "--data-dir", new.to_str().unwrap(), "--id", id];
+    let used = Command::new(blixard()).arg("cluster").args(restore("1")).output().unwrap();
+    assert!(String::from_utf8_lossy(&used.stderr).contains("choose an --id from 2 on"), "{used:?}");
+    let said = String::from_utf8(run(&restore("50")).stderr).unwrap();
+    assert!(said.contains("ode 50"), "{said}");
+    for entry in fs::read_dir(&new).unwrap().flatten() {
+        assert_eq!(entry.metadata().unwrap().uid(), fs::metadata(&new).unwrap().uid(), "{entry:?}");
+    }
 }
 
 const SECRET: &str = "correct horse battery staple";

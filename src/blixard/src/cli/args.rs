@@ -501,6 +501,9 @@ pub(super) enum OfflineCommand {
         /// File that "blixard cluster recovery-key" has written; without it, VMs lose their secrets
         #[arg(long, value_name = "FILE", env = "BLIXARD_RECOVERY_KEY")]
         recovery_key: Option<PathBuf>,
+        /// ID for a new host; needed if hosts have joined since the backup [default: the next one in the backup]
+        #[arg(long, env = "BLIXARD_ID", value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)))]
+        id: Option<u64>,
         #[command(flatten)]
         place: DataPlace,
     },

@@ -377,9 +377,6 @@ async fn find_cluster(
     discovery: &mut Discovery,
     data_dir: &Path,
 ) -> Result<AnyDisk, Failure> {
-    if let Some(invite) = &args.join {
-        config.node.peers.insert(0, invite.by.clone());
-    }
     let mut member = own.filter(|own| own.cluster != ClusterId(0));
     if let (Some(own), Some(invite)) = (member, &args.join)
         && !invite.is_for(own.cluster)
@@ -407,6 +404,10 @@ async fn find_cluster(
             config.node.peers = found.into_iter().map(Member::from).collect();
         }
         config.invite = discovery::local_invite(config.node.id, &mut config.node.peers, discovery).await;
+    }
+    if let Some(invite) = args.join.as_ref().or(config.invite.as_ref()) {
+        // Other peers cannot prove that they are members, and would see the invite.
+        config.node.peers = vec![invite.inviter(&config.node.peers)];
     }
     config.node.cluster = config.invite.as_ref().map(|invite| invite.cluster);
     Ok(disk)

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use blixard_node::OpenError;
 use blixard_node::ids::{ClusterId, NodeId};
+use blixard_node::key::Key;
 use blixard_node::recovery::{self, read_backup};
 use blixard_node::secrets::{PrivateKey, Reader};
 use blixard_runtime::Disk as _;
@@ -21,8 +22,8 @@ use crate::net::KeyPair;
 
 pub(super) fn run(command: &OfflineCommand, output: Output) -> Exit {
     let result = match command {
-        OfflineCommand::Restore { file, recovery_key, place } => {
-            restore(file, recovery_key.as_deref(), place, output)
+        OfflineCommand::Restore { file, recovery_key, id, place } => {
+            restore(file, recovery_key.as_deref(), id.map(NodeId), place, output)
         }
         OfflineCommand::Recover { place, dry_run, yes } => recover(place, *dry_run, *yes, output),
     };
@@ -42,6 +43,7 @@ pub(super) fn run(command: &OfflineCommand, output: Output) -> Exit {
 fn restore(
     file: &Path,
     recovery_key: Option<&Path>,
+    id: Option<NodeId>,
     place: &DataPlace,
     output: Output,
 ) -> Result<SavedState, CliError> {
@@ -58,9 +60,10 @@ fn restore(
             dir.path().display()
         )));
     }
-    let key = KeyPair::open(dir.path()).map_err(|error| CliError::Usage(error.to_string()))?.public();
+    let key =
+        KeyPair::open_for_owner(dir.path()).map_err(|error| CliError::Usage(error.to_string()))?.public();
     let shown = SavedState::new(&saved, Some(file));
-    let first = saved.node_with(key);
+    let first = first_node(&saved, key, id).map_err(CliError::Usage)?;
     if let Some(operator) = operator
         && !saved.open_secrets(&operator, Reader { node: first, key })
     {
@@ -77,6 +80,19 @@ fn restore(
     }
     begin_cluster(saved, first, &dir, output)?;
     Ok(shown)
+}
+
+/// The ID of the first node of the new cluster. A host of the backup keeps its own.
+fn first_node(saved: &recovery::SavedState, key: Key, wanted: Option<NodeId>) -> Result<NodeId, String> {
+    let (own, next) = (saved.node_with(key), saved.state.next_id());
+    match wanted.unwrap_or(own) {
+        id if id == own => Ok(id),
+        _ if own != next => Err(format!("the data directory has the key of node {}: remove --id", own.0)),
+        id if id < next => {
+            Err(format!("node ID {} may have been used: choose an --id from {} on", id.0, next.0))
+        }
+        id => Ok(id),
+    }
 }
 
 /// Creates a cluster from the state of a voter.

@@ -160,6 +160,7 @@ where
     let connect = Arc::clone(&transport.connect);
     let own = Own { me: id, address: config.node.host.address.clone(), invite: config.invite.take() };
     let (peers, keep) = Peers::new(own, transport.connect, handle.metrics().clone());
+    peers.configure(&config.node.peers);
     let keeper = tokio::spawn(keep);
 
     let services = Services::new(

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use blixard_node::access::Caller;
 use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::member::Member;
-use blixard_node::request::{ClusterView, Consistency, Read, Request, Response};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::{Discovery, ask};
@@ -26,10 +24,10 @@ pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        let read = Request::Read { read: Read::ClusterStatus, consistency: Consistency::Stale };
-        match node.request(Caller::root(discovery.me), read).await {
-            Ok(Response::Cluster(view)) if view.cluster != ClusterId(0) => {
-                find_moved(&mut discovery, &view, &peers).await;
+        // A worker could not answer a request without a leader.
+        match node.look(|node, _| (node.identity().cluster, node.members())).await {
+            Some((cluster, members)) if cluster != ClusterId(0) => {
+                find_moved(&mut discovery, cluster, &members, &peers).await;
             }
             _ => {
                 let found = discovery.members_of_one_cluster().await;
@@ -41,19 +39,19 @@ pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
     }
 }
 
-async fn find_moved(discovery: &mut Discovery, view: &ClusterView, peers: &Peers) {
+async fn find_moved(discovery: &mut Discovery, cluster: ClusterId, members: &[Member], peers: &Peers) {
     let mut missing: Vec<NodeId> = Vec::new();
-    for node in view.members.iter().map(|member| member.node).filter(|node| *node != discovery.me) {
+    for node in members.iter().map(|member| member.node).filter(|node| *node != discovery.me) {
         let Some(address) = peers.address(node) else { continue };
         let answer = ask::one(&discovery.connect, address).await;
-        if !answer.is_ok_and(|answer| answer.node == node && answer.cluster == view.cluster) {
+        if !answer.is_ok_and(|answer| answer.node == node && answer.cluster == cluster) {
             missing.push(node);
         }
     }
     if missing.is_empty() {
         return;
     }
-    for found in discovery.members(Some(view.cluster)).await {
+    for found in discovery.members(Some(cluster)).await {
         if missing.contains(&found.node) {
             tracing::info!(node = found.node.0, address = found.address, "found the new address of a member");
             peers.found(found.node, found.address);

@@ -54,6 +54,13 @@ impl Invite {
         invite
     }
 
+    /// The member that has signed the invite, with its key. An address in `peers` replaces that in the invite.
+    #[must_use]
+    pub fn inviter(&self, peers: &[Member]) -> Member {
+        let named = peers.iter().rfind(|peer| peer.node == self.by.node).unwrap_or(&self.by);
+        Member { address: named.address.clone(), ..self.by.clone() }
+    }
+
     /// The key of the member that has invited `node` to this cluster, if the invite is valid.
     #[must_use]
     pub fn invited_by(&self, cluster: ClusterId, node: NodeId, now: SystemTime) -> Option<Key> {

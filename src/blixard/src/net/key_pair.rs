@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::Path;
 
 use blixard_node::key::Key;
@@ -40,6 +40,15 @@ impl KeyPair {
     /// When the file cannot be read or written, or contains no key.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         Self::in_file(&data_dir.join(FILE))
+    }
+
+    /// Like [`Self::open`], for root who prepares the data directory of the daemon's user.
+    ///
+    /// # Errors
+    /// Also when the file cannot be given to the owner of the directory.
+    pub fn open_for_owner(data_dir: &Path) -> io::Result<Self> {
+        let (key, owner) = (Self::open(data_dir)?, fs::metadata(data_dir)?);
+        lchown(data_dir.join(FILE), Some(owner.uid()), None).map(|()| key)
     }
 
     /// Reads the key in a file. Creates both if there is no file.
@@ -144,8 +153,6 @@ pub(super) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt as _;
-
     use super::*;
 
     #[test]

@@ -132,6 +132,12 @@ impl Peers {
         (peers, link::keep(own, connect, dials))
     }
 
+    /// Sets the nodes that the operator has named.
+    pub fn configure(&self, peers: &[Member]) {
+        let entry = |peer: &Member| (peer.node, Address { at: peer.address.clone(), key: peer.key });
+        self.table().book.configure(peers.iter().map(entry));
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         // No panic can leave the table half changed.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
@@ -176,10 +182,15 @@ impl Peers {
         self.table().book.members().find(|(_, address)| address.at == at).map(|(_, address)| address.clone())
     }
 
-    /// The member with a key.
+    /// The member with a key. A host that has lost its store joins again with its old key and a higher ID.
     #[must_use]
     pub fn member_with(&self, key: Key) -> Option<NodeId> {
-        self.table().book.members().find(|(_, address)| address.key == Some(key)).map(|(node, _)| node)
+        self.table()
+            .book
+            .members()
+            .filter(|(_, address)| address.key == Some(key))
+            .map(|(node, _)| node)
+            .max()
     }
 
     /// Whether a caller with this key may be a member: some member has this key, or a version without
@@ -271,7 +282,7 @@ impl blixard_runtime::Network for Peers {
     fn send(&mut self, to: NodeId, message: Message) {
         let mut table = self.table();
         let Table { book, links, .. } = &mut *table;
-        let was_queued = queue(links, book.to_node(to), message, &self.dial);
+        let was_queued = queue(links, book.route(to, &message.body), message, &self.dial);
         table.count_if_dropped(was_queued);
     }
 
@@ -312,6 +323,15 @@ mod tests {
 
     fn at(place: &str) -> Address {
         Address { at: place.into(), key: None }
+    }
+
+    #[test]
+    fn key_of_two_members_belongs_to_the_newer_one() {
+        let (mut peers, key) = (unconnected().0, Key([7; 32]));
+        peers.directory(
+            [2, 4].map(|node| Member { key: Some(key), ..Member::at(NodeId(node), "a:1") }).into(),
+        );
+        assert_eq!(peers.member_with(key), Some(NodeId(4)));
     }
 
     /// Peers whose connections the test must accept itself.

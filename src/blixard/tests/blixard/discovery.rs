@@ -269,6 +269,50 @@ async fn nodes_join_through_discovery_and_find_each_other_after_all_have_moved()
 }
 
 #[tokio::test]
+async fn worker_finds_its_leader_after_both_have_moved() {
+    let mut nodes = Nodes::new();
+    let (file, peer) = (nodes.path("peers"), nodes.address(1));
+    nodes.start(1, 1, &[]);
+    nodes.start(2, 2, &["--peer", &peer]);
+    nodes.until_members(2, 2).await;
+    nodes.stop_all();
+    fs::write(&file, nodes.address(11) + "\n").expect("writes");
+    nodes.start(1, 11, &[]);
+    nodes.until_members(11, 2).await;
+    nodes.start(2, 12, &["--discover", &format!("file:{}", file.display())]);
+    nodes.until_members(12, 2).await;
+}
+
+/// The new host cannot tell node 2 from a stranger. If it joined through that node, it would have shown its invite.
+#[tokio::test]
+async fn invited_node_asks_only_its_inviter_and_finds_it_at_a_new_address() {
+    let mut nodes = Nodes::new();
+    let (file, first) = (nodes.path("peers"), nodes.address(1));
+    nodes.start(2, 1, &[]);
+    nodes.start(1, 2, &["--peer", &first]);
+    nodes.until_members(2, 2).await;
+    let mut command = Command::new(env!("CARGO_BIN_EXE_blixard"));
+    command.env_clear().args(["cluster", "invite", "3", "--no-wait", "--server", &nodes.address(2)]);
+    let said = String::from_utf8(command.output().expect("runs").stderr).expect("UTF-8");
+    let invite = said.split_whitespace().find(|word| word.starts_with("blx1-")).expect(&said);
+    nodes.stop(1);
+
+    fs::write(&file, format!("{first}\n{}\n", nodes.address(12))).expect("writes");
+    let (by_file, peer) = (format!("file:{}", file.display()), format!("2:{first}"));
+    let args = ["--join", invite, "--discover", &by_file, "--peer", &peer];
+    nodes.start(3, 3, &args);
+    nodes.until_logged(3, "discovery found a member").await;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(nodes.status(1).await.expect("answers").members.len(), 2);
+
+    nodes.stop(3);
+    nodes.start(1, 12, &[]);
+    nodes.until_members(12, 2).await;
+    nodes.start(3, 3, &args);
+    nodes.until_members(3, 3).await;
+}
+
+#[tokio::test]
 async fn node_joins_through_a_peer_without_an_id() {
     let mut nodes = Nodes::new();
     nodes.start(1, 1, &[]);

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use blixard_node::time::Duration;
 use blixard_sim::output::{self, exit};
 use blixard_sim::runner::Stopwatch;
-use blixard_sim::runner::explore::{Found, Search};
+use blixard_sim::runner::explore::{Found, Part, Search};
 use blixard_sim::runner::sweep::Sweep;
 use blixard_sim::runner::sweep_history::Build;
 use blixard_sim::scenario::{self, Scenario};
@@ -42,6 +42,9 @@ pub(crate) struct ExploreArgs {
     /// Begin with random scenarios only.
     #[arg(long, conflicts_with = "corpus")]
     no_corpus: bool,
+    /// Turn off a part of the search, to measure whether it pays. Can be repeated.
+    #[arg(long, value_name = "PART")]
+    without: Vec<Part>,
     /// Write the corpus to this folder at the end, as 00.toml, 01.toml and so on.
     #[arg(long, value_name = "FOLDER")]
     save_corpus: Option<PathBuf>,
@@ -124,7 +127,7 @@ impl ExploreArgs {
         let paths = if self.no_corpus { Ok(Vec::new()) } else { scenario::find_all(&self.corpus) };
         let paths = paths.map_err(|_| format!("{} has no scenarios: {INSTEAD}", self.corpus))?;
         let corpus: Result<_, _> = paths.iter().map(|path| files::scenario(path, INSTEAD)).collect();
-        Ok(Search::new(self.seed, corpus?))
+        Ok(Search::new(self.seed, corpus?).without(&self.without))
     }
 
     fn save_state(&self, search: &Search) -> Result<(), String> {
@@ -163,13 +166,15 @@ impl ExploreArgs {
             }
         }
         let (runs, features, failures) = (search.runs(), search.features(), search.failures());
+        let inconclusive = search.inconclusive();
         if self.json {
-            print::line(
-                json!({ "type": "summary", "runs": runs, "features": features, "failures": failures, "origins": search.origins() }),
-            );
+            print::line(json!({
+                "type": "summary", "runs": runs, "features": features, "inconclusive": inconclusive,
+                "failures": failures, "origins": search.origins(),
+            }));
         } else {
             print::line(format_args!(
-                "runs         {runs}\nfeatures     {features}\nfailed       {failures}"
+                "runs         {runs}\nfeatures     {features}\ninconclusive {inconclusive}\nfailed       {failures}"
             ));
         }
         Ok(())

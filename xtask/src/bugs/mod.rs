@@ -75,6 +75,9 @@ pub(crate) struct Args {
     /// Folder for the copied sources, their build and shrunk scenarios.
     #[arg(long, value_name = "FOLDER", default_value = "target/injected")]
     work: PathBuf,
+    /// Further options for the guided search, such as `--without mutations`. Paths must be absolute.
+    #[arg(last = true, value_name = "OPTION", requires = "guided")]
+    explore: Vec<String>,
 }
 
 /// Searches for the bugs and prints a table. Returns whether all were found and explained.
@@ -107,7 +110,7 @@ pub(crate) fn run(args: &Args) -> Result<bool, String> {
     if args.records {
         return records::search(root, &copy, &bugs);
     }
-    let simulator = Simulator::build(&copy)?;
+    let simulator = Simulator::build(&copy)?.exploring_with(&args.explore);
     let shrink = Shrink { time: args.shrink_time.clone(), folder: work.join("shrunk") };
     let plan = Plan {
         from: args.from,

@@ -24,6 +24,8 @@ pub(super) struct Simulator {
     program: PathBuf,
     /// Folder that it runs in, which holds the shipped scenarios.
     tree: PathBuf,
+    /// Further options for each guided search.
+    explore_options: Vec<String>,
 }
 
 /// A run of a sweep.
@@ -95,7 +97,11 @@ impl Simulator {
         let built =
             built.map_err(|why| format!("the copy in {} does not build:\n{why}", copy.tree().display()))?;
         let program = built.into_iter().next().ok_or("cargo built no blixard-sim")?;
-        Ok(Self { program, tree: copy.tree() })
+        Ok(Self { program, tree: copy.tree(), explore_options: Vec::new() })
+    }
+
+    pub(super) fn exploring_with(self, options: &[String]) -> Self {
+        Self { explore_options: options.to_vec(), ..self }
     }
 
     /// The command line that shows a find again.
@@ -147,7 +153,8 @@ impl Simulator {
         let state = state.join("state.json").display().to_string();
         let arguments = ["explore", "--seed", &seed, "--runs", &runs, "--state", &state];
         let more = ["--artifacts", &folder, "--jobs", &jobs.to_string(), "--json"];
-        let (output, cpu_ms) = self.run_for(time_ms, bugs, &[&arguments[..], &more].concat())?;
+        let options: Vec<&str> = self.explore_options.iter().map(String::as_str).collect();
+        let (output, cpu_ms) = self.run_for(time_ms, bugs, &[&arguments[..], &more, &options].concat())?;
         let runs: u64 = lines(&output, "summary")?.iter().map(|summary: &Summary| summary.runs).sum();
         Ok(Attempt { end: seeds.start + runs, failure: lines(&output, "failure")?.pop(), cpu_ms })
     }

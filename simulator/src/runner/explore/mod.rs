@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::shrink::Goal;
 use crate::engine::report::Report;
 use crate::engine::{SystemUnderTest, panics};
-use crate::scenario::{Expect, Scenario, random};
+use crate::scenario::{Expect, Outcome, Scenario, random};
 use corpus::Corpus;
 use features::{Collector, Features};
 
@@ -33,15 +33,29 @@ pub const SLOW: std::time::Duration = std::time::Duration::from_secs(30);
 /// The scenario of a run that consists of rehearsals.
 const REHEARSALS: &str = include_str!("../../../../scenarios/rehearsals.toml");
 
+/// A part of the search that can be turned off, to measure whether it pays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+pub enum Part {
+    /// Running kept scenarios again. Random scenarios take their place.
+    Feedback,
+    /// Changing kept scenarios. They only get new seeds.
+    Mutations,
+    /// The runs that consist of rehearsals.
+    Rehearsals,
+}
+
 /// The state of a search. A copy of it continues with the same runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
     seed: u64,
+    without: Vec<Part>,
     /// The number of finished runs.
     runs: u64,
     corpus: Corpus,
     /// The number of runs with a violation.
     failures: u64,
+    /// The number of runs in which not every property could be checked.
+    inconclusive: u64,
     origins: BTreeMap<String, Yield>,
     next: VecDeque<Planned>,
 }
@@ -91,6 +105,12 @@ impl Search {
         search
     }
 
+    /// The same search with some parts turned off.
+    #[must_use]
+    pub fn without(self, parts: &[Part]) -> Self {
+        Self { without: parts.to_vec(), ..self }
+    }
+
     /// Reads a state that was written as JSON.
     ///
     /// # Errors
@@ -113,6 +133,12 @@ impl Search {
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.failures
+    }
+
+    /// The number of runs in which not every property could be checked.
+    #[must_use]
+    pub fn inconclusive(&self) -> u64 {
+        self.inconclusive
     }
 
     /// The results of each mutation, and of the other sources of scenarios.
@@ -169,6 +195,7 @@ impl Search {
                 };
                 let Planned { family, origin, scenario } = self.next.pop_front()?;
                 self.runs += 1;
+                self.inconclusive += u64::from(report.outcome == Outcome::Inconclusive);
                 if let Some(Goal { outcome, property }) = Goal::of(&report) {
                     self.failures += 1;
                     let expect = Expect {
@@ -200,16 +227,20 @@ impl Search {
 
     fn draw(&mut self, rng: &mut Rng) {
         let seed = rng.below(SEEDS);
-        if rng.ratio(1, 2) {
+        let has = |part| !self.without.contains(&part);
+        if rng.ratio(1, 2) && has(Part::Rehearsals) {
             // The features come from the trace, in which rehearsals leave nothing.
             return self.plan(None, "rehearsals", &parsed(REHEARSALS), seed);
         }
         let fresh = random::draw(rng.u64());
         // Fresh scenarios bring what no mutation of the corpus leads to.
-        let parent = if rng.ratio(1, 2) { None } else { self.corpus.draw(rng) };
+        let parent = if rng.ratio(1, 2) || !has(Part::Feedback) { None } else { self.corpus.draw(rng) };
         let family = parent.map_or(seed, |(family, _)| family);
-        let mutated = parent.map(|(_, parent)| random::mutate(parsed(parent), &fresh, rng));
-        let (origin, scenario) = mutated.unwrap_or(("random", fresh));
+        let (origin, scenario) = match parent {
+            Some((_, parent)) if has(Part::Mutations) => random::mutate(parsed(parent), &fresh, rng),
+            Some((_, parent)) => (random::UNCHANGED, parsed(parent)),
+            None => ("random", fresh),
+        };
         self.plan(Some(family), origin, &scenario, seed);
     }
 

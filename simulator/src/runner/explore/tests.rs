@@ -1,5 +1,4 @@
 use super::*;
-use crate::scenario::Outcome;
 use crate::trace::Sink;
 
 /// A system whose features are the kinds of its faults. It panics in one of so many seeds.
@@ -10,6 +9,7 @@ impl SystemUnderTest for Fake {
         assert!(seed % self.0 != 1, "an injected bug");
         let mut report = Report::default();
         report.counts.reached = scenario.faults.iter().map(|fault| ("fault", fault.kind.word())).collect();
+        report.outcome = if seed.is_multiple_of(4) { Outcome::Inconclusive } else { Outcome::Held };
         report
     }
 }
@@ -35,6 +35,21 @@ fn search_returns_each_failure_once_with_its_seed() {
         [1, 4].map(|jobs| search.run(&Fake(10), jobs, &mut |_| true, &|_| {}).unwrap().scenario);
     assert_eq!((first.seed.unwrap() % 10, first.expect.outcome), (1, Outcome::Safety));
     assert_ne!(first.seed, second.seed);
+}
+
+#[test]
+fn parts_that_are_turned_off_give_no_runs() {
+    let origins =
+        |parts| Vec::from_iter(after(Search::new(7, Vec::new()).without(parts), 80, 2).origins.into_keys());
+    assert_eq!(origins(&[Part::Feedback]), ["random", "rehearsals"]);
+    assert_eq!(origins(&[Part::Mutations, Part::Rehearsals]), ["new seed", "random"]);
+}
+
+#[test]
+fn inconclusive_runs_are_counted_but_are_no_failures() {
+    let search = after(Search::new(7, Vec::new()), 80, 2);
+    assert!((10..30).contains(&search.inconclusive()), "{} runs", search.inconclusive());
+    assert_eq!(search.failures(), 0);
 }
 
 #[test]

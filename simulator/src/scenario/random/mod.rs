@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
 
-pub use mutation::mutate;
+pub use mutation::{UNCHANGED, mutate};
 
 use crate::scenario::{
     Among, Chance, Cluster, CrashPoint, Fault, FaultKind, Scenario, Spread, Swarm, Trigger, When,

@@ -15,11 +15,11 @@ const FAULTS_MAX: usize = 24;
 type Mutation = fn(&mut Scenario, &Scenario, &mut Rng);
 
 /// The name for a scenario that only gets another seed.
-const NONE: &str = "new seed";
+pub const UNCHANGED: &str = "new seed";
 
 /// All mutations. `explore` counts for each how often it improves the corpus.
 const MUTATIONS: &[(&str, Mutation)] = &[
-    (NONE, |_, _, _| {}),
+    (UNCHANGED, |_, _, _| {}),
     ("another fault", |scenario, donor, rng| scenario.faults.extend(rng.pick(&donor.faults).cloned())),
     ("fault repeated", |scenario, _, rng| {
         change_fault(scenario, rng, |fault| {
@@ -61,7 +61,7 @@ pub fn mutate(parent: Scenario, donor: &Scenario, rng: &mut Rng) -> (&'static st
     // These scenarios promise that VMs are not down for long. That holds only for their own load and faults.
     let is_fixed = parent.is_calm() || child.is_calm() || parent.run.downtime_max > Duration::ZERO;
     let is_crowded = child.faults.len() > FAULTS_MAX.max(parent.faults.len());
-    if is_fixed || is_crowded || !child.is_valid() { (NONE, parent) } else { (name, child) }
+    if is_fixed || is_crowded || !child.is_valid() { (UNCHANGED, parent) } else { (name, child) }
 }
 
 fn change_fault(scenario: &mut Scenario, rng: &mut Rng, change: impl FnOnce(&mut Fault)) {

@@ -32,7 +32,7 @@ pub struct SimNetwork {
 }
 
 impl SimNetwork {
-    /// A network that knows the addresses of `peers`.
+    /// A network whose operator has named `peers`.
     #[must_use]
     pub fn new(peers: &[Member]) -> Self {
         let mut network = Self {
@@ -41,7 +41,9 @@ impl SimNetwork {
             connections: BTreeMap::new(),
             listed: BTreeMap::new(),
         };
-        blixard_runtime::Network::directory(&mut network, peers.to_vec());
+        let entry =
+            |peer: &Member| Some((peer.node, Address { at: Place::at(&peer.address)?, key: peer.key }));
+        network.book.configure(peers.iter().filter_map(entry));
         network
     }
 
@@ -112,7 +114,8 @@ impl SimNetwork {
 
 impl blixard_runtime::Network for SimNetwork {
     fn send(&mut self, to: NodeId, message: Message) {
-        self.outbox.push(Sent { to, place: self.place_of(to), message });
+        let place = self.book.route(to, &message.body).map(|(_, address)| address.at);
+        self.outbox.push(Sent { to, place, message });
     }
 
     fn answer(&mut self, to: Peer, message: Message) {

@@ -146,7 +146,7 @@ impl Simulation<'_, Cluster> {
     fn conclude(&mut self, core: &[usize]) -> Ending {
         self.close_histories();
         let mut rng = Rng::new(self.seed, streams::REHEARSALS);
-        self.fail_at_end((0..self.scenario.run.rehearsals).try_for_each(|_| rehearsals::run(&mut rng)));
+        self.fail_at_end(rehearsals::run(self.scenario.run.rehearsals, &mut rng));
         let now = self.true_time();
         let hosts = core.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let nodes = replicas(hosts.map(|process| process.node()).collect());

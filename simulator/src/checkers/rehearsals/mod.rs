@@ -6,6 +6,7 @@
 mod addresses;
 mod agent;
 mod damage;
+mod follower;
 mod keys;
 mod member;
 mod requests;
@@ -45,8 +46,21 @@ type Story = Vec<&'static str>;
 /// A violation shows so many of the last steps.
 const STEPS_SHOWN: usize = 6;
 
-/// Runs a random rehearsal.
-pub(crate) fn run(rng: &mut Rng) -> Result<(), Finding> {
+/// A rehearsal of a follower is added for so many others.
+const PER_FOLLOWER: u64 = 8;
+
+/// Runs `count` random rehearsals, and then those of followers.
+///
+/// A new kind comes last. Otherwise the seeds in `tests/regressions` would get other steps, and check nothing.
+pub(crate) fn run(count: u64, rng: &mut Rng) -> Result<(), Finding> {
+    (0..count).try_for_each(|_| run_any(rng))?;
+    (0..count / PER_FOLLOWER).try_for_each(|_| {
+        let story = &mut Story::new();
+        follower::rehearse(rng, story).map_err(|what| Finding::new("persistence", words(what, story)))
+    })
+}
+
+fn run_any(rng: &mut Rng) -> Result<(), Finding> {
     let story = &mut Story::new();
     let (property, verdict) = match rng.between(1, 40) {
         1 => ("secrets", keys::rehearse(rng)),
@@ -70,6 +84,10 @@ fn words(verdict: &str, story: &[&str]) -> String {
         [] => format!("in a rehearsal, a host {verdict}"),
         steps => format!("in a rehearsal, a host {verdict}. The last steps were: {}", steps.join("; ")),
     }
+}
+
+fn choose<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
+    items[rng.below(items.len() as u64) as usize]
 }
 
 fn rules(rules: &[(bool, &'static str)]) -> Verdict {

@@ -10,6 +10,7 @@ mod elections;
 mod followers;
 mod health;
 mod heartbeats;
+mod invites;
 mod leader;
 mod lives;
 mod maintenance;
@@ -43,7 +44,7 @@ use blixard_node::request::Reply;
 use blixard_node::state::Vm;
 use blixard_node::stored::{Stored, WriteBatch};
 use blixard_node::time::{Duration, Time};
-pub(crate) use persistence::{Persistence, apply};
+pub(crate) use persistence::{Persistence, apply, end_of_log};
 
 use super::{Checkers, Finding, model};
 use crate::backends::network::Sent;
@@ -85,7 +86,7 @@ pub(crate) struct TurnRules {
     config: NodeConfig,
     rules: [Box<dyn Rule>; 10],
     /// Rules for small steps. A violation often has a greater cause or effect, which explains it better.
-    fine_rules: [Box<dyn Rule>; 12],
+    fine_rules: [Box<dyn Rule>; 13],
     lives: lives::Lives,
     /// The term in which the node led after its last turn.
     led: Option<u64>,
@@ -110,6 +111,7 @@ impl TurnRules {
         ];
         let fine_rules: [Box<dyn Rule>; _] = [
             Box::<chunks::Chunks>::default(),
+            Box::<invites::Invites>::default(),
             Box::<directory::Directory>::default(),
             Box::new(heartbeats::Heartbeats::new(stored, &config)),
             Box::<maintenance::Maintenance>::default(),

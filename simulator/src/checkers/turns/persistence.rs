@@ -20,6 +20,14 @@ pub(crate) struct Persistence {
 }
 
 impl Persistence {
+    pub(crate) fn of(stored: Stored) -> Self {
+        Self { stored: Some(stored), parts: Vec::new() }
+    }
+
+    pub(crate) fn stored(&self) -> Option<&Stored> {
+        self.stored.as_ref()
+    }
+
     /// A process has read `found`. The process before it may have ended during the write `unfinished`.
     pub(crate) fn opened(
         &mut self,
@@ -33,7 +41,7 @@ impl Persistence {
             }
             stored == found
         });
-        *self = Self { stored: Some(found), parts: Vec::new() };
+        *self = Self::of(found);
         if is_right {
             return Ok(());
         }
@@ -94,7 +102,7 @@ impl Persistence {
         }
     }
 
-    fn write(&mut self, batch: &WriteBatch) -> Result<(), &'static str> {
+    pub(crate) fn write(&mut self, batch: &WriteBatch) -> Result<(), &'static str> {
         let Some(stored) = &mut self.stored else { return Ok(()) };
         let before = progress(stored);
         apply(stored, batch);
@@ -140,7 +148,7 @@ pub(crate) fn apply(stored: &mut Stored, batch: &WriteBatch) {
 }
 
 /// The index and the term of the last entry.
-fn end_of_log(stored: &Stored) -> (u64, u64) {
+pub(crate) fn end_of_log(stored: &Stored) -> (u64, u64) {
     let snapshot = stored.snapshot.as_ref().map(|snapshot| (snapshot.index, snapshot.term));
     stored.entries.last().map(|entry| (entry.index, entry.term)).max(snapshot).unwrap_or_default()
 }
@@ -170,7 +178,7 @@ mod tests {
     use super::*;
 
     fn empty() -> Persistence {
-        Persistence { stored: Some(Stored::default()), parts: Vec::new() }
+        Persistence::of(Stored::default())
     }
 
     #[test]

@@ -7,6 +7,7 @@ use blixard_node::level::Level;
 use blixard_node::member::Member;
 use blixard_node::message::{Body, HeartbeatAck, Message, Nonce};
 use blixard_node::time::{Duration, Time};
+use blixard_runtime::{Address, AddressBook};
 
 use super::cluster::{has, key};
 use super::{SECOND, Scene, Verdict, WORKER, rules};
@@ -181,8 +182,9 @@ impl Scene<'_> {
     /// Checks what the host has written, and what its network has.
     pub(super) fn check_directory(&mut self, out: &Effects) -> Verdict {
         let (stored, network) = (self.disk.agent.members == self.told, &self.process.network);
-        let has_address = |node| has(network, node) || has(&self.config.peers, node);
-        let lacks_address = out.sends.iter().any(|(to, _)| self.knows(*to) && !has_address(*to));
+        let has_address = |node, body| has(network, node) || self.empty_book().route(node, body).is_some();
+        let lacks_address =
+            out.sends.iter().any(|(to, sent)| self.knows(*to) && !has_address(*to, &sent.body));
         let is_changed = out.directory.is_some() && !self.told.iter().all(|member| network.contains(member));
         let is_removed = |member: &Member| has(&self.replica, member.node) && !self.knows(member.node);
         rules(&[
@@ -191,6 +193,13 @@ impl Scene<'_> {
             (is_changed, "changes addresses that a leader has confirmed"),
             (lacks_address, "sends to a member whose address its network lacks"),
         ])
+    }
+
+    /// The daemon's address book, without a directory.
+    fn empty_book(&self) -> AddressBook<()> {
+        let mut book = AddressBook::default();
+        book.configure(self.config.peers.iter().map(|peer| (peer.node, Address { at: (), key: peer.key })));
+        book
     }
 
     /// Checks a message of the host.

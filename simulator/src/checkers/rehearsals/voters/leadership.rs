@@ -60,6 +60,14 @@ impl Cluster {
             let is_about_it = |action: &Action| matches!(action, Action::MarkHostLost { node } | Action::MarkHostAvailable { node } if *node == id);
             let is_pending =
                 view.applied < view.last_index && self.ledger.after(view.term, view.applied).any(is_about_it);
+            // The leader may apply a loss of an earlier term in the same turn as the host's return.
+            let mut backlog = (view.applied + 1..=view.last_index).map_while(|index| {
+                node.log_term(index)
+                    .filter(|term| *term < view.term)
+                    .map(|term| self.ledger.action(term, index))
+            });
+            let is_pending =
+                is_pending || backlog.any(|action| action == Some(&Action::MarkHostLost { node: id }));
             if is_pending || state.hosts.get(&id).is_none_or(|host| host.lost) {
                 notes.absent[other] = now;
             }

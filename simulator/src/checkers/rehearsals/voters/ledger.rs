@@ -40,6 +40,10 @@ impl Ledger {
         proposals.filter_map(|(_, proposal)| Some(&proposal.command.as_ref()?.action))
     }
 
+    pub(super) fn action(&self, term: u64, index: u64) -> Option<&Action> {
+        Some(&self.proposals.get(&(term, index))?.command.as_ref()?.action)
+    }
+
     pub(super) fn judge_snapshot(&self, snapshot: &Snapshot) -> Verdict {
         let found = decode_state(&snapshot.data).ok().map(|state| (snapshot.term, state.hash()));
         rules(&[(

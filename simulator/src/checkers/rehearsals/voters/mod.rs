@@ -24,7 +24,7 @@ use blixard_node::spec::{Resources, RestartPolicy, VmName, VmSpec};
 use blixard_node::state::State;
 use blixard_node::time::Duration;
 
-use super::{Story, Verdict};
+use super::{Story, Verdict, choose};
 use cluster::Cluster;
 use host::place;
 use network::KINDS;
@@ -236,10 +236,6 @@ fn is_admin(caller: Caller, state: &State) -> bool {
 
 fn any_host(cluster: &Cluster, rng: &mut Rng) -> NodeId {
     NodeId(rng.between(1, cluster.hosts.len() as u64))
-}
-
-fn choose<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
-    items[rng.below(items.len() as u64) as usize]
 }
 
 const fn ms(millis: u64) -> Duration {

@@ -182,9 +182,12 @@ impl Scene<'_> {
     /// Checks what the host has written, and what its network has.
     pub(super) fn check_directory(&mut self, out: &Effects) -> Verdict {
         let (stored, network) = (self.disk.agent.members == self.told, &self.process.network);
-        let has_address = |node, body| has(network, node) || self.empty_book().route(node, body).is_some();
+        // A host that only the configuration names may have been removed. It gets nothing but requests to join.
         let lacks_address =
-            out.sends.iter().any(|(to, sent)| self.knows(*to) && !has_address(*to, &sent.body));
+            out.sends.iter().filter(|(to, _)| !has(network, *to)).any(|(to, sent)| match sent.body {
+                Body::Join(_) => self.knows(*to) && self.empty_book().route(*to, &sent.body).is_none(),
+                _ => has(&self.told, *to) || has(&self.process.named, *to),
+            });
         let is_changed = out.directory.is_some() && !self.told.iter().all(|member| network.contains(member));
         let is_removed = |member: &Member| has(&self.replica, member.node) && !self.knows(member.node);
         rules(&[

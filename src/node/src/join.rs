@@ -70,6 +70,11 @@ fn announce(to: NodeId, ctx: &mut Context<'_>) {
     ctx.send(to, Body::Join(spec));
 }
 
+/// Whether the operator has named a member with its key, as an invite does.
+fn is_invited(Me { config, .. }: &Me) -> bool {
+    config.host.key().is_some() && config.peers.iter().any(|peer| peer.key.is_some())
+}
+
 impl Join {
     pub(crate) fn new(begins: bool, now: Time) -> Self {
         let members = Vec::new();
@@ -112,9 +117,11 @@ impl Join {
     }
 
     /// Whether a node that has not joined yet asks this one.
+    ///
+    /// A redirect may name a leader without its key. Anybody could answer in that name, and get the invite.
     pub(crate) fn may_answer(&self, from: NodeId, me: &Me) -> bool {
         let peers = me.config.peers.iter().chain(&self.members);
-        self.asked == Some(from) || peers.into_iter().any(|member| member.node == from)
+        (self.asked == Some(from) && !is_invited(me)) || peers.into_iter().any(|member| member.node == from)
     }
 
     /// Sends a request to join if one is due. `known` are members that an earlier process knew, and
@@ -213,8 +220,7 @@ impl Join {
         let before = self.members.clone();
         let is_known = |found: &Member| before.iter().any(|known| known.node == found.node);
         ctx.hit_if(!found.iter().all(is_known), Probe::FoundWhileJoining);
-        let config = &ctx.me.config;
-        if config.host.key().is_some() && config.peers.iter().any(|peer| peer.key.is_some()) {
+        if is_invited(ctx.me) {
             found.retain(is_known);
         }
         member::merge(&mut self.members, found);

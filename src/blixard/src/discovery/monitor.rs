@@ -6,9 +6,9 @@ use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::member::Member;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::{Discovery, ask};
+use super::{Discovery, Found, ask};
 use crate::mailbox::NodeHandle;
-use crate::net::Peers;
+use crate::net::{Address, Connect, Peers};
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -31,6 +31,7 @@ pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
             }
             _ => {
                 let found = discovery.members_of_one_cluster().await;
+                let found = without_impostors(found, &discovery.connect, &peers).await;
                 if !found.is_empty() {
                     node.found(found.into_iter().map(Member::from).collect());
                 }
@@ -57,4 +58,16 @@ async fn find_moved(discovery: &mut Discovery, cluster: ClusterId, members: &[Me
             peers.found(found.node, found.address);
         }
     }
+}
+
+/// Leaves out the nodes that lack the key of their ID. Their addresses would replace the right ones.
+async fn without_impostors(found: Vec<Found>, connect: &Connect, peers: &Peers) -> Vec<Found> {
+    let mut proven = Vec::new();
+    for found in found {
+        let key = peers.address(found.node).and_then(|known| known.key);
+        if key.is_none() || ask::one(connect, Address { at: found.address.clone(), key }).await.is_ok() {
+            proven.push(found);
+        }
+    }
+    proven
 }

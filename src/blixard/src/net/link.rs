@@ -43,6 +43,8 @@ pub struct Own {
 /// A peer to connect to until its queue is closed.
 pub(super) struct Dial {
     pub(super) peer: NodeId,
+    /// The peer has only connected to this node, and must not see its invite.
+    pub(super) is_stranger: bool,
     pub(super) addresses: watch::Receiver<Address>,
     pub(super) messages: mpsc::Receiver<Queued>,
     /// Notified when the peer connects to this node, which means that it is reachable again.
@@ -139,9 +141,8 @@ async fn exchange(own: &Own, connect: &Connect, address: &Address, first: Queued
     if let Ok(address) = MetadataValue::try_from(own.address.as_str()) {
         request.metadata_mut().insert(ADDRESS_KEY, address);
     }
-    if let Some(invite) =
-        own.invite.as_ref().and_then(|invite| MetadataValue::try_from(invite.to_string()).ok())
-    {
+    let invite = own.invite.as_ref().filter(|_| !dial.is_stranger);
+    if let Some(invite) = invite.and_then(|invite| MetadataValue::try_from(invite.to_string()).ok()) {
         request.metadata_mut().insert(INVITE_KEY, invite);
     }
     let mut client = PeerServiceClient::new(channel);

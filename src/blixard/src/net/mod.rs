@@ -269,6 +269,7 @@ impl Link {
         // Fails only while the daemon ends.
         let _ = dial.send(Dial {
             peer,
+            is_stranger: matches!(route, Route::Guest(_)),
             addresses,
             messages,
             returned: Arc::clone(&returned),

@@ -283,6 +283,28 @@ async fn worker_finds_its_leader_after_both_have_moved() {
     nodes.until_members(12, 2).await;
 }
 
+fn next_invite(server: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_blixard"));
+    command.env_clear().args(["cluster", "invite", "--no-wait", "--server", server]);
+    let said = String::from_utf8(command.output().expect("runs").stderr).expect("UTF-8");
+    said.split_whitespace().find(|word| word.starts_with("blx1-")).expect(&said).to_owned()
+}
+
+#[tokio::test]
+async fn stranger_with_the_id_of_the_inviter_does_not_replace_its_address() {
+    let (mut nodes, mut strangers) = (Nodes::new(), Nodes::new());
+    nodes.start(1, 1, &[]);
+    strangers.start(1, 9, &[]);
+    nodes.until_members(1, 1).await;
+    strangers.until_members(9, 1).await;
+    let invite = next_invite(&nodes.address(1));
+    nodes.stop(1);
+    nodes.start(2, 2, &["--join", &invite, "--peer", &strangers.address(9)]);
+    nodes.until_logged(2, "discovery found a member").await;
+    nodes.start(1, 1, &[]);
+    nodes.until_members(2, 2).await;
+}
+
 /// The new host cannot tell node 2 from a stranger. If it joined through that node, it would have shown its invite.
 #[tokio::test]
 async fn invited_node_asks_only_its_inviter_and_finds_it_at_a_new_address() {
@@ -291,15 +313,12 @@ async fn invited_node_asks_only_its_inviter_and_finds_it_at_a_new_address() {
     nodes.start(2, 1, &[]);
     nodes.start(1, 2, &["--peer", &first]);
     nodes.until_members(2, 2).await;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_blixard"));
-    command.env_clear().args(["cluster", "invite", "3", "--no-wait", "--server", &nodes.address(2)]);
-    let said = String::from_utf8(command.output().expect("runs").stderr).expect("UTF-8");
-    let invite = said.split_whitespace().find(|word| word.starts_with("blx1-")).expect(&said);
+    let invite = next_invite(&nodes.address(2));
     nodes.stop(1);
 
     fs::write(&file, format!("{first}\n{}\n", nodes.address(12))).expect("writes");
     let (by_file, peer) = (format!("file:{}", file.display()), format!("2:{first}"));
-    let args = ["--join", invite, "--discover", &by_file, "--peer", &peer];
+    let args = ["--join", &invite, "--discover", &by_file, "--peer", &peer];
     nodes.start(3, 3, &args);
     nodes.until_logged(3, "discovery found a member").await;
     tokio::time::sleep(Duration::from_secs(4)).await;

@@ -19,7 +19,7 @@ pub(crate) const AT_ONCE: Duration = millis(20);
 pub(crate) const INSTANT: Duration = Duration::from_nanos(1);
 
 pub(crate) struct TestAgent {
-    node: Node,
+    pub(crate) node: Node,
     pub(crate) disk: Stored,
     pub(crate) now: Time,
     /// The cluster's feature level.

@@ -1,11 +1,13 @@
 //! How a node joins a cluster, and how it is refused.
 
+use blixard_node::Node;
 use blixard_node::codec::encode_state;
 use blixard_node::command::Command;
 use blixard_node::stored::{HardState, Snapshot};
+use blixard_node::time::Now;
 
 use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent, run, running, to_run_with_policy};
-use crate::cluster::{Cluster, config, members};
+use crate::cluster::{Cluster, config, key_of, members};
 use crate::prelude::*;
 
 const NO_CLUSTER: ClusterId = ClusterId(0);
@@ -225,6 +227,17 @@ fn joining_node_also_asks_discovered_members_and_publishes_new_addresses_once() 
     assert_eq!(agent.directory.take().unwrap()[1].address, "moved:7001");
     agent.run(secs(3));
     assert!(agent.join_targets().contains(&4) && agent.join_targets().contains(&1));
+}
+
+#[test]
+fn invited_node_ignores_answers_in_the_name_of_a_leader_without_a_known_key() {
+    let (mut agent, mut config) = (TestAgent::joining(&[1]), config(HOST.0, &[1]));
+    config.peers[0].key = Some(key_of(1));
+    let now = Now { boot: agent.now, wall: WallMs(0) };
+    agent.node = Node::open(config, 1, Stored::default(), now).unwrap();
+    agent.run(INSTANT).deliver(1, not_leader(Some(NodeId(3)), &[]));
+    agent.deliver(3, not_leader(Some(NodeId(4)), &[4]));
+    assert_eq!(agent.join_targets(), [1, 3]);
 }
 
 #[test]

@@ -439,7 +439,7 @@ fn old_exit_behind_a_list_does_not_end_the_next_start() {
     agent.run(secs(21));
     let last = agent.lists.len() - 1;
     agent.complete_list(last - 1, Vec::new()).expect_requests([]);
-    agent.now = agent.now + SECOND;
+    agent.now += SECOND;
     let list = Input::HypervisorDone { op: agent.lists[last].1, result: Ok(Done::Listed(Vec::new())) };
     agent.turn_of(vec![list, exited(run(1, 1), Exit::Crashed, "")]).expect_requests(["start 1/1"]);
     agent.complete(Ok(Done::Started)).expect_phase(Phase::Running);

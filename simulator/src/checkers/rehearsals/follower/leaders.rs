@@ -61,7 +61,7 @@ fn creation(sequence: u64) -> Command {
 
 pub(super) fn entry(index: u64, term: u64) -> LogEntry {
     let data = encode_command(&announcement(1 + index % NEW_VOTER, term * 1_000 + index));
-    LogEntry { index, term, kind: EntryKind::Command, data: data.into() }
+    LogEntry { index, term, kind: EntryKind::Command, data }
 }
 
 impl Leaders {

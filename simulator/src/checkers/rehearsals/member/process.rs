@@ -72,11 +72,8 @@ impl Scene<'_> {
     pub(super) fn trust(&self, message: &Message, credentials: Credentials) -> Option<bool> {
         let (from, (asked, until)) = (message.from, self.process.asked_to_join);
         let is_only_configured = !has(&self.told, from) && !has(&self.process.named, from);
-        if message.cluster != self.cluster.id {
+        if message.cluster != self.cluster.id || !self.knows(from) {
             Some(false)
-        } else if !self.knows(from) {
-            let may_remember = !self.is_member() && from.0 < 90;
-            (!may_remember).then_some(false)
         } else if self.is_member() && is_only_configured && (asked != Some(from) || self.now() >= until) {
             // It may have been removed since, so it may only answer.
             (asked != Some(from)).then_some(false)

@@ -114,7 +114,7 @@ impl Cluster {
         run_turn(node, Now { boot: self.now, wall: WallMs(0) }, host.inbox.drain(..), &mut out);
         let written = self.now + if out.writes.snapshot_part.is_some() { PART } else { Duration::ZERO };
         host.due = node.deadline().map(|due| due.max(written));
-        // A leader's answers to itself do not cross the network. One that comes too late is a grant as well.
+        // A leader's answers to itself do not cross the network. A late answer is a grant as well.
         let is_late = node.probes().count(Probe::AckTooLate) > late_leases;
         if before.is_leader && (node.lease_end() > Some(self.now) || is_late) {
             self.terms[at].granted[at] = self.now;

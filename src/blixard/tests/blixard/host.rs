@@ -334,7 +334,12 @@ impl<K: Kind> Bench for Host<K> {
     fn is_alive(&mut self, run: Run) -> bool {
         let tokens = self.tokens(&format!("{}.{}.", run.vm, run.epoch));
         let of_run = |environ: &str| tokens.iter().any(|token| environ.contains(token.as_str()));
-        !processes(|environ, cmdline| K::is_vm(cmdline) && of_run(environ)).is_empty()
+        let is_seen = || !processes(|environ, cmdline| K::is_vm(cmdline) && of_run(environ)).is_empty();
+        // A process shows no environment in the middle of an `exec`.
+        is_seen() || {
+            std::thread::sleep(StdDuration::from_millis(50));
+            is_seen()
+        }
     }
 
     fn work_done(&mut self, run: Run) -> Option<u64> {

@@ -8,7 +8,7 @@ use blixard_proto::v1::{IdentifyRequest, IdentifyResponse};
 use tokio::time::timeout;
 
 use super::Candidate;
-use crate::net::{Address, Connect};
+use crate::net::{Address, Connect, Peers};
 
 /// How long connecting and answering may take together.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -36,13 +36,28 @@ pub(super) async fn one(connect: &Connect, address: Address) -> Result<Answer, S
     timeout(ANSWER_MAX, ask).await.unwrap_or_else(|_| Err(format!("no answer within {ANSWER_MAX:?}")))
 }
 
+/// Asks a candidate. If it answers with the ID of one of `peers`, it must have the key of that member.
+async fn proven(connect: Connect, at: String, peers: Option<Peers>) -> Result<Answer, String> {
+    let answer = one(&connect, Address { at: at.clone(), key: None }).await?;
+    if let Some(key) = peers.and_then(|peers| peers.address(answer.node)?.key) {
+        let proof = one(&connect, Address { at, key: Some(key) }).await;
+        if proof != Ok(answer) {
+            return Err(format!("it did not prove the key of node {}", answer.node.0));
+        }
+    }
+    Ok(answer)
+}
+
 /// Asks all candidates. The answers are in the same order.
-pub(super) async fn all(connect: &Connect, candidates: &[Candidate]) -> Vec<Result<Answer, String>> {
+pub(super) async fn all(
+    connect: &Connect,
+    candidates: &[Candidate],
+    peers: Option<&Peers>,
+) -> Vec<Result<Answer, String>> {
     let mut answers = Vec::with_capacity(candidates.len());
     for candidates in candidates.chunks(AT_ONCE) {
         let ask = |candidate: &Candidate| {
-            let (connect, at) = (connect.clone(), candidate.address.clone());
-            tokio::spawn(async move { one(&connect, Address { at, key: None }).await })
+            tokio::spawn(proven(connect.clone(), candidate.address.clone(), peers.cloned()))
         };
         let requests: Vec<_> = candidates.iter().map(ask).collect();
         for request in requests {

@@ -40,7 +40,7 @@ pub async fn local_invite(
         }
         sleep(PAUSE).await;
         if !discovery.is_empty() {
-            let found = discovery.members_of_one_cluster().await;
+            let found = discovery.members_of_one_cluster(None).await;
             let is_new = |found: &Found| peers.iter().all(|peer| peer.address != found.address);
             let new: Vec<_> = found.into_iter().filter(is_new).map(Member::from).collect();
             peers.extend(new);

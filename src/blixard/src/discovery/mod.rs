@@ -20,7 +20,7 @@ use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::member::Member;
 use tokio::time::{sleep, timeout};
 
-use crate::net::Connect;
+use crate::net::{Connect, Peers};
 
 pub use ask::Answer;
 pub use elsewhere::invites_elsewhere;
@@ -166,10 +166,10 @@ impl Discovery {
     }
 
     /// Asks all current candidates. Returns one address of each member of `cluster`, or of any
-    /// cluster if that is none.
-    pub async fn members(&mut self, cluster: Option<ClusterId>) -> Vec<Found> {
+    /// cluster if that is none. A stranger with the ID of one of `peers` is left out.
+    pub async fn members(&mut self, cluster: Option<ClusterId>, peers: Option<&Peers>) -> Vec<Found> {
         let candidates = self.candidates().await;
-        let answers = ask::all(&self.connect, &candidates).await;
+        let answers = ask::all(&self.connect, &candidates, peers).await;
         let mut members: Vec<Found> = Vec::new();
         for (candidate, answer) in candidates.iter().zip(answers) {
             let address = &candidate.address;
@@ -207,7 +207,7 @@ impl Discovery {
             tracing::info!(?peers, ?sources, "waiting for a member to join through");
         }
         loop {
-            let found = self.members_of_one_cluster().await;
+            let found = self.members_of_one_cluster(None).await;
             if !found.is_empty() {
                 return found;
             }
@@ -217,8 +217,8 @@ impl Discovery {
 
     /// Members for a node without a cluster. None if members of several clusters answer, because
     /// the node could join the wrong one.
-    async fn members_of_one_cluster(&mut self) -> Vec<Found> {
-        let found = self.members(None).await;
+    async fn members_of_one_cluster(&mut self, peers: Option<&Peers>) -> Vec<Found> {
+        let found = self.members(None, peers).await;
         let clusters: BTreeSet<ClusterId> = found.iter().map(|found| found.cluster).collect();
         if clusters.len() > 1 {
             if self.logged.is_new("clusters", &format!("{found:?}")) {

@@ -6,9 +6,9 @@ use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::member::Member;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::{Discovery, Found, ask};
+use super::{Discovery, ask};
 use crate::mailbox::NodeHandle;
-use crate::net::{Address, Connect, Peers};
+use crate::net::Peers;
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -30,8 +30,7 @@ pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
                 find_moved(&mut discovery, cluster, &members, &peers).await;
             }
             _ => {
-                let found = discovery.members_of_one_cluster().await;
-                let found = without_impostors(found, &discovery.connect, &peers).await;
+                let found = discovery.members_of_one_cluster(Some(&peers)).await;
                 if !found.is_empty() {
                     node.found(found.into_iter().map(Member::from).collect());
                 }
@@ -52,22 +51,10 @@ async fn find_moved(discovery: &mut Discovery, cluster: ClusterId, members: &[Me
     if missing.is_empty() {
         return;
     }
-    for found in discovery.members(Some(cluster)).await {
+    for found in discovery.members(Some(cluster), Some(peers)).await {
         if missing.contains(&found.node) {
             tracing::info!(node = found.node.0, address = found.address, "found the new address of a member");
             peers.found(found.node, found.address);
         }
     }
-}
-
-/// Leaves out the nodes that lack the key of their ID. Their addresses would replace the right ones.
-async fn without_impostors(found: Vec<Found>, connect: &Connect, peers: &Peers) -> Vec<Found> {
-    let mut proven = Vec::new();
-    for found in found {
-        let key = peers.address(found.node).and_then(|known| known.key);
-        if key.is_none() || ask::one(connect, Address { at: found.address.clone(), key }).await.is_ok() {
-            proven.push(found);
-        }
-    }
-    proven
 }

@@ -397,6 +397,7 @@ mod tests {
         drop(stream);
         peers.answer(guest, message());
         assert_eq!(peers.dropped(), 1);
+        assert!(dial.is_stranger, "it must not see an invite");
         assert!(dial.messages.try_recv().is_ok() && dial.messages.is_closed());
     }
 

@@ -213,7 +213,8 @@ async fn address_without_an_answer_is_ignored() {
     // The first one accepts connections but never answers. The second port is closed.
     fs::write(&path, format!("{}\n127.0.0.1:1\n", silent.local_addr().expect("bound"))).expect("writes");
     let began = Instant::now();
-    let found = discovery(&[&format!("file:{}", path.display())], Path::new("/none")).members(None).await;
+    let found =
+        discovery(&[&format!("file:{}", path.display())], Path::new("/none")).members(None, None).await;
     assert!(found.is_empty(), "{found:?}");
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
@@ -300,8 +301,24 @@ async fn stranger_with_the_id_of_the_inviter_does_not_replace_its_address() {
     let invite = next_invite(&nodes.address(1));
     nodes.stop(1);
     nodes.start(2, 2, &["--join", &invite, "--peer", &strangers.address(9)]);
-    nodes.until_logged(2, "discovery found a member").await;
+    nodes.until_logged(2, "did not prove the key of node 1").await;
     nodes.start(1, 1, &[]);
+    nodes.until_members(2, 2).await;
+}
+
+#[tokio::test]
+async fn stranger_that_is_listed_first_does_not_hide_a_member_that_has_moved() {
+    let (mut nodes, mut strangers) = (Nodes::new(), Nodes::new());
+    nodes.start(1, 1, &[]);
+    strangers.start(1, 9, &[]);
+    nodes.until_members(1, 1).await;
+    strangers.until_members(9, 1).await;
+    let (invite, file) = (next_invite(&nodes.address(1)), nodes.path("peers"));
+    nodes.stop(1);
+    nodes.start(1, 11, &[]);
+    nodes.until_members(11, 1).await;
+    fs::write(&file, format!("{}\n{}\n", strangers.address(9), nodes.address(11))).expect("writes");
+    nodes.start(2, 2, &["--join", &invite, "--discover", &format!("file:{}", file.display())]);
     nodes.until_members(2, 2).await;
 }
 

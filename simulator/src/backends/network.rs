@@ -58,7 +58,8 @@ impl SimNetwork {
         self.book.connected(peer, address);
         self.connections.insert(peer, at);
         let Some((incarnation, listed)) = self.listed.get(&peer.node) else { return };
-        if *incarnation != Some(peer.incarnation) {
+        let is_known_by_key = incarnation.is_none() && key.is_some() && listed.key == key;
+        if *incarnation != Some(peer.incarnation) && !is_known_by_key {
             assert_eq!(self.place_of(peer.node), before, "an impostor has changed an address");
         } else if listed.key.is_none() || listed.key == key {
             assert_eq!(self.place_of(peer.node), Some(at), "a member's new address is ignored");

@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use blixard_sim::cluster::rehearsals::failed_rehearsal;
 use blixard_sim::explain;
 use blixard_sim::output::{self, exit};
 use blixard_sim::report;
+use blixard_sim::scenario::Outcome;
 use blixard_sim::trace::file::{Recording, read};
 use clap::Args;
 
@@ -29,6 +31,9 @@ pub(crate) struct ExplainArgs {
     /// A scenario file, the name of one in scenarios/, or "swarm" for a random scenario.
     #[arg(long, requires = "seed")]
     scenario: Option<String>,
+    /// Print the rehearsal that fails: its steps, and the inputs and effects of each turn.
+    #[arg(long, requires = "seed", conflicts_with = "trace")]
+    rehearsal: bool,
     #[command(flatten)]
     overrides: Overrides,
     #[command(flatten)]
@@ -55,6 +60,11 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<u8, String> {
         return Err("missing input: give a trace file, or --seed and --scenario (see --help)".into());
     };
     let (_, scenario, _) = args.overrides.named(name, seed)?;
+    if args.rehearsal {
+        let transcript = failed_rehearsal(seed, scenario.run.rehearsals);
+        print::text(transcript.as_deref().unwrap_or("nothing to explain: no rehearsal fails\n"));
+        return Ok(if transcript.is_some() { output::exit_code(Outcome::Safety) } else { exit::HELD });
+    }
     let (report, explained) = explain::run(&args.system.system(), &scenario, seed);
     match explained {
         Ok(None) => {

@@ -137,7 +137,8 @@ impl Simulation<'_, Cluster> {
                 };
                 let is_lie = match message.body {
                     Body::Refused { .. } => receivers.len() == 1 || knows_one(receiver),
-                    Body::Join(_) => knows_one(faulty.host),
+                    // The leader refuses it, and a member that has missed its joining confirms that.
+                    Body::Join(_) => knows_one(faulty.host) || self.is_unknown_to_any(own.node, &receivers),
                     _ => false,
                 };
                 if has_no_key {
@@ -153,6 +154,11 @@ impl Simulation<'_, Cluster> {
             }
         }
         self.system.faulty_members.current = Some(faulty);
+    }
+
+    fn is_unknown_to_any(&self, node: NodeId, hosts: &[usize]) -> bool {
+        let mut processes = hosts.iter().filter_map(|host| self.hosts[*host].process.as_ref());
+        processes.any(|process| process.node().members().iter().all(|member| member.node != node))
     }
 
     /// Whether a stranger has joined, so that its key counts. A faulty member can invite one.

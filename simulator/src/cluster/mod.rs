@@ -21,6 +21,7 @@ mod probes;
 mod process;
 mod recorder;
 mod recovery;
+pub mod rehearsals;
 mod report;
 mod setup;
 mod trace_events;

@@ -14,9 +14,9 @@ use blixard_node::time::Duration;
 use super::disk_corruption::CORRUPTED;
 use super::host::Presence;
 use super::process::End;
-use super::{Cluster, Members, setup};
+use super::{Cluster, Members, rehearsals, setup};
 use crate::backends::disk::Loss;
-use crate::checkers::{Missing, Overdue, Up, rehearsals, warnings};
+use crate::checkers::{Missing, Overdue, Up, warnings};
 use crate::engine::partitions::links_of;
 use crate::engine::{Ending, Simulation, streams};
 use crate::scenario::Outcome;
@@ -145,8 +145,7 @@ impl Simulation<'_, Cluster> {
     /// The end of a run without a violation so far.
     fn conclude(&mut self, core: &[usize]) -> Ending {
         self.close_histories();
-        let mut rng = Rng::new(self.seed, streams::REHEARSALS);
-        self.fail_at_end(rehearsals::run(self.scenario.run.rehearsals, &mut rng));
+        self.fail_at_end(rehearsals::run(self.seed, self.scenario.run.rehearsals));
         let now = self.true_time();
         let hosts = core.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let nodes = replicas(hosts.map(|process| process.node()).collect());

@@ -96,8 +96,12 @@ impl Simulation<'_, Cluster> {
         if let Body::HeartbeatAck(ack) = &message.body
             && !is_damaged
         {
+            // The leader copies the time of a damaged heartbeat, and the agent ignores that answer.
+            let is_made_up = self.system.faulty_members.include(to)
+                && ack.sent > self.hosts[number].clock.local_at(self.true_time());
             // A heartbeat from before a reboot grants no lease: its time is from the old clock.
-            if ack.ttl > Duration::ZERO && self.hosts[number].own.processes.contains(&ack.nonce.process) {
+            let is_own = self.hosts[number].own.processes.contains(&ack.nonce.process);
+            if ack.ttl > Duration::ZERO && is_own && !is_made_up {
                 self.system.checkers.on_lease_granted(to, ack.sent, ack.ttl);
             }
             let until = ack.sent + ack.ttl;

@@ -29,6 +29,7 @@ use crate::engine::SystemUnderTest;
 use crate::engine::report::Report;
 use crate::scenario::Scenario;
 use crate::trace::file::{RecordedViolation, Recording};
+use crate::trace::violation::IN_A_REHEARSAL;
 use crate::trace::{Entry, Sink};
 
 use steps::Steps;
@@ -131,6 +132,10 @@ pub fn rerun(
     (report, Ok(explanation))
 }
 
+/// The events of the run have nothing to do with a violation in a rehearsal.
+const REHEARSAL: &str =
+    "the rehearsals began; \"explain --rehearsal\" with this seed and scenario prints the one that fails";
+
 /// Selects the steps. If there are fewer than two, the general explanation adds more.
 fn chain(entries: &[Entry], violation: &RecordedViolation) -> Explanation {
     let trace = TraceIndex::of(entries);
@@ -154,9 +159,13 @@ fn chain(entries: &[Entry], violation: &RecordedViolation) -> Explanation {
         "liveness" | "duties" => liveness::explain,
         _ => |_: &TraceIndex<'_>, _: &RecordedViolation, _: &mut Steps| {},
     };
-    explain(&trace, violation, &mut steps);
-    if steps.is_thin() {
-        general::explain(&trace, violation, &mut steps);
+    if violation.message.starts_with(IN_A_REHEARSAL) {
+        steps.core(entries.len().saturating_sub(1), REHEARSAL);
+    } else {
+        explain(&trace, violation, &mut steps);
+        if steps.is_thin() {
+            general::explain(&trace, violation, &mut steps);
+        }
     }
     Explanation {
         property: violation.property.clone(),

@@ -4,6 +4,9 @@ use std::fmt;
 
 use blixard_node::time::Time;
 
+/// The first words of each violation that a rehearsal finds.
+pub(crate) const IN_A_REHEARSAL: &str = "in a rehearsal";
+
 /// The first violation of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {

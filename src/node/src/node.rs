@@ -400,9 +400,7 @@ impl Node {
                 self.agent.merge_members(peer, members, ctx);
                 self.agent.not_leader(from, leader, ctx.now.boot);
                 self.join.answered(cluster, from, Body::NotLeader { leader, members: Vec::new() }, ctx);
-                if let Some(members) = leader.and_then(|leader| self.members_to_reach(leader)) {
-                    out.directory = Some(members);
-                }
+                self.redirected(leader, out);
             }
             Body::WakeUp => self.agent.woken_up(),
             // A cluster removes neither its leader nor its only voter.

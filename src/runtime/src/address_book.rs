@@ -3,7 +3,8 @@
 //! A node announces its address when it connects. So members find each other after a move, and a
 //! node that asks to join gets an answer. But operators choose node IDs, and a new node may be
 //! started with the ID of a member. Therefore a connection changes a member's address only if its
-//! incarnation and its key are those in the member directory.
+//! incarnation and its key are those in the member directory. A redirect names members without their
+//! incarnations. Then the key alone counts.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,14 @@ struct Entry<A> {
     /// Newer address, from the member itself or from discovery. Dropped when the directory lists
     /// another address.
     moved: Option<Address<A>>,
+}
+
+impl<A> Entry<A> {
+    /// Whether a connected node with the ID of this member is the member.
+    fn is(&self, peer: Peer, key: Option<Key>) -> bool {
+        let has_key = self.listed.key.is_none() || self.listed.key == key;
+        has_key && self.incarnation.map_or(self.listed.key.is_some(), |own| own == peer.incarnation)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -84,12 +93,12 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     /// Handles a new connection from a node that announces `address`. False if the node is not the
     /// member that it claims to be.
     pub fn connected(&mut self, peer: Peer, address: Address<A>) -> bool {
-        let member = self.members.get_mut(&peer.node);
-        if let Some(member) = member.filter(|member| member.incarnation == Some(peer.incarnation)) {
-            if member.listed.key.is_some_and(|key| address.key != Some(key)) {
+        if let Some(member) = self.members.get_mut(&peer.node) {
+            if member.is(peer, address.key) {
+                member.moved = Some(address.clone());
+            } else if member.incarnation == Some(peer.incarnation) {
                 return false;
             }
-            member.moved = Some(address.clone());
         }
         let has_room = self.connected.len() < self.members.len() + Self::GUESTS_MAX;
         match self.connected.get_mut(&peer) {
@@ -148,10 +157,13 @@ impl<A: Clone + PartialEq> AddressBook<A> {
         if let Some(member) = self.members.get(&node) {
             return Some((Route::Member(node), self.address(node, member)));
         }
-        let (first, last) = (Incarnation(0), Incarnation(u64::MAX));
-        let claims = Peer { node, incarnation: first }..=Peer { node, incarnation: last };
-        let (peer, guest) = self.connected.range(claims).next()?;
-        Some((Route::Guest(*peer), &guest.address))
+        self.claims(node).next().map(|(peer, address)| (Route::Guest(peer), address))
+    }
+
+    /// The connected nodes that use an ID.
+    fn claims(&self, node: NodeId) -> impl Iterator<Item = (Peer, &Address<A>)> {
+        let [first, last] = [0, u64::MAX].map(|number| Peer { node, incarnation: Incarnation(number) });
+        self.connected.range(first..=last).map(|(peer, known)| (*peer, &known.address))
     }
 
     /// Route and address for one incarnation of a node, and no other node with its ID.
@@ -175,10 +187,8 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     /// An open connection counts more than the directory. A node that was away may have an old directory, and
     /// needs the leader's new address to get a newer one.
     fn address<'a>(&'a self, node: NodeId, entry: &'a Entry<A>) -> &'a Address<A> {
-        let connected = || {
-            let address = &self.connected.get(&Peer { node, incarnation: entry.incarnation? })?.address;
-            entry.listed.key.is_none_or(|key| address.key == Some(key)).then_some(address)
-        };
+        let connected =
+            || self.claims(node).find_map(|(peer, address)| entry.is(peer, address.key).then_some(address));
         entry.moved.as_ref().or_else(connected).unwrap_or(&entry.listed)
     }
 }
@@ -247,6 +257,19 @@ mod tests {
         assert_eq!(address(&book, N2), Some("old:1"));
         assert_eq!(book.to_peer(peer(2, 8)), Some((Route::Guest(peer(2, 8)), &at("evil:1"))));
         assert_eq!(book.to_peer(peer(2, 7)), Some((Route::Member(N2), &at("old:1"))));
+    }
+
+    #[test]
+    fn member_from_a_redirect_is_followed_by_its_key() {
+        let with_key = |at, key| Address { at, key: Some(Key([key; 32])) };
+        let mut book = AddressBook::default();
+        assert!(book.connected(peer(2, 6), with_key("evil:1", 9)));
+        assert!(book.connected(peer(2, 7), with_key("new:1", 1)));
+        book.list([(N2, None, with_key("old:1", 1))]);
+        assert_eq!(address(&book, N2), Some("new:1"));
+        assert!(book.connected(peer(2, 7), with_key("newer:1", 1)));
+        assert!(book.connected(peer(2, 7), with_key("evil:1", 9)));
+        assert_eq!(address(&book, N2), Some("newer:1"));
     }
 
     #[test]

@@ -361,7 +361,8 @@ fn present(vm: Identity, generation: Generation, wanted: Wanted, op: &VmOp, seen
             let next = Generation(generation.0 + 1);
             (told == generation || told == next).then_some(after)
         }
-        (VmCall::Start, Seen::NoRoom) => (wanted == Wanted::Stopped).then_some(same),
+        // A started VM may have ended and lost its host, which no answer shows. The model of the state knows.
+        (VmCall::Start, Seen::NoRoom) => Some(same),
         (VmCall::Move, Seen::NoRoom) => (wanted == Wanted::Running).then_some(same),
         // The host that it names is no member.
         (VmCall::Move, Seen::NotTaken) => Some(same),

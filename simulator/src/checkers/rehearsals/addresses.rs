@@ -20,8 +20,14 @@ pub(super) fn rehearse(rng: &mut Rng) -> Verdict {
         let place = Place { host: node.0 as usize, port: rng.between(1, 3) as u16 };
         let peer = Peer { node, incarnation: Incarnation(1) };
         match rng.below(8) {
-            0 | 1 => network.directory(directory(rng)),
+            0 => network.directory(directory(Some(peer.incarnation), rng)),
+            // A redirect gives no incarnations.
+            1 => network.directory(directory(None, rng)),
             2 | 3 => network.gone(place),
+            // A host that has lost its store still has its key.
+            4 if place.port == 1 => {
+                network.connected(Peer { incarnation: Incarnation(3), ..peer }, Place::of(8), key(node))
+            }
             4 => network.connected(
                 Peer { incarnation: Incarnation(2), ..peer },
                 Place::of(9),
@@ -38,10 +44,10 @@ fn key(node: NodeId) -> Option<Key> {
     Some(Key([node.0 as u8; 32]))
 }
 
-fn directory(rng: &mut Rng) -> Vec<Member> {
+fn directory(incarnation: Option<Incarnation>, rng: &mut Rng) -> Vec<Member> {
     let member = |node: NodeId| {
         let address = Place { host: node.0 as usize, port: rng.between(1, 3) as u16 }.to_string();
-        Member { node, address, incarnation: Some(Incarnation(1)), key: key(node) }
+        Member { node, address, incarnation, key: key(node) }
     };
     [NodeId(1), NodeId(2)].map(member).into()
 }

@@ -11,7 +11,10 @@ mod keys;
 mod member;
 mod requests;
 mod store;
+pub(crate) mod transcript;
 mod voters;
+
+use std::iter::repeat_n;
 
 use blixard_node::Node;
 use blixard_node::codec::encode_state;
@@ -29,9 +32,10 @@ use blixard_node::spec::{VmName, VmSpec, Wanted};
 use blixard_node::state::State;
 use blixard_node::stored::{AgentRecord, HardState, Identity, Membership, Snapshot, Stored};
 use blixard_node::time::{Duration, Now, Time, WallMs};
-use blixard_runtime::run_turn;
 
 use super::Finding;
+use crate::trace::violation::IN_A_REHEARSAL;
+use transcript::run_turn;
 
 const CLUSTER: ClusterId = ClusterId(1);
 const WORKER: NodeId = NodeId(2);
@@ -41,7 +45,17 @@ const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(3), NodeId(4)];
 type Verdict = Result<(), &'static str>;
 
 /// The steps of a rehearsal so far, such as "the daemon restarts".
-type Story = Vec<&'static str>;
+#[derive(Default)]
+struct Story(Vec<&'static str>);
+
+impl Story {
+    fn push(&mut self, step: &'static str) {
+        transcript::note(format_args!("step: {step}"));
+        self.0.push(step);
+    }
+}
+
+pub(crate) type Rehearsal = fn(&mut Rng) -> Result<(), Finding>;
 
 /// A violation shows so many of the last steps.
 const STEPS_SHOWN: usize = 6;
@@ -49,19 +63,21 @@ const STEPS_SHOWN: usize = 6;
 /// A rehearsal of a follower is added for so many others.
 const PER_FOLLOWER: u64 = 8;
 
-/// Runs `count` random rehearsals, and then those of followers.
+/// `count` random rehearsals, and then those of followers.
 ///
 /// A new kind comes last. Otherwise the seeds in `tests/regressions` would get other steps, and check nothing.
-pub(crate) fn run(count: u64, rng: &mut Rng) -> Result<(), Finding> {
-    (0..count).try_for_each(|_| run_any(rng))?;
-    (0..count / PER_FOLLOWER).try_for_each(|_| {
-        let story = &mut Story::new();
-        follower::rehearse(rng, story).map_err(|what| Finding::new("persistence", words(what, story)))
-    })
+pub(crate) fn all(count: u64) -> impl Iterator<Item = Rehearsal> {
+    let followers = repeat_n(run_follower as Rehearsal, (count / PER_FOLLOWER) as usize);
+    repeat_n(run_any as Rehearsal, count as usize).chain(followers)
+}
+
+fn run_follower(rng: &mut Rng) -> Result<(), Finding> {
+    let story = &mut Story::default();
+    follower::rehearse(rng, story).map_err(|what| Finding::new("persistence", words(what, story)))
 }
 
 fn run_any(rng: &mut Rng) -> Result<(), Finding> {
-    let story = &mut Story::new();
+    let story = &mut Story::default();
     let (property, verdict) = match rng.between(1, 40) {
         1 => ("secrets", keys::rehearse(rng)),
         2 => ("addresses", addresses::rehearse(rng)),
@@ -79,10 +95,10 @@ fn run_any(rng: &mut Rng) -> Result<(), Finding> {
     verdict.map_err(|what| Finding::new(property, words(what, story)))
 }
 
-fn words(verdict: &str, story: &[&str]) -> String {
+fn words(verdict: &str, Story(story): &Story) -> String {
     match &story[story.len().saturating_sub(STEPS_SHOWN)..] {
-        [] => format!("in a rehearsal, a host {verdict}"),
-        steps => format!("in a rehearsal, a host {verdict}. The last steps were: {}", steps.join("; ")),
+        [] => format!("{IN_A_REHEARSAL}, a host {verdict}"),
+        steps => format!("{IN_A_REHEARSAL}, a host {verdict}. The last steps were: {}", steps.join("; ")),
     }
 }
 
@@ -181,4 +197,19 @@ fn heartbeat(out: &Effects) -> Option<(NodeId, &Heartbeat)> {
         Body::Heartbeat(heartbeat) => Some((*to, heartbeat)),
         _ => None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transcript_has_the_steps_and_turns() {
+        let text = transcript::of(|| {
+            Story::default().push("time passes");
+            Stage::worker(1, Time(0)).turn(Duration::from_secs(1), vec![Input::Wake]);
+        });
+        assert!(text.starts_with("step: time passes\nnode 2 at 1000 ms\n  gets    Wake\n"), "{text}");
+        assert!(text.contains("\n  orders  ("), "{text}");
+    }
 }

@@ -16,7 +16,9 @@ use super::{keeps_invariants, survives_snapshot};
 use crate::checkers::model::next::ADDRESSES;
 use crate::checkers::model::next::reports::is_news;
 use crate::checkers::model::{hosts_of, limits};
+use crate::checkers::rehearsals::transcript;
 use crate::checkers::{Finding, assignments, questions, transitions};
+use crate::trace::violation::IN_A_REHEARSAL;
 
 const STEPS: usize = 64;
 /// The number of steps from a round of questions to the next.
@@ -66,7 +68,7 @@ pub(in crate::checkers) fn rehearse(rng: &mut Rng) -> Result<(), Finding> {
     let mut rehearsal = Rehearsal { vm: first_vm(state.level, rng), state, rng };
     rehearsal
         .run()
-        .map_err(|what| Finding::new("transitions", format!("in a rehearsal of the state, {what}")))
+        .map_err(|what| Finding::new("transitions", format!("{IN_A_REHEARSAL} of the state, {what}")))
 }
 
 impl Rehearsal<'_> {
@@ -146,6 +148,7 @@ impl Rehearsal<'_> {
 
     fn apply(&mut self, action: Action) -> Result<(), String> {
         let command = Command { at: WallMs(self.state.revision.0 ^ 1), by: None, action };
+        transcript::note(format_args!("after revision {}: {command:?}", self.state.revision.0));
         let result =
             self.filters_reports(&command.action).and_then(|()| exact::apply(&mut self.state, &command));
         result.map(drop).map_err(|what| format!("a command ({}) gives {what}", transitions::words(&command)))

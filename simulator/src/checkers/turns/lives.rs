@@ -13,11 +13,11 @@ use blixard_node::hypervisor::{
 use blixard_node::ids::OpId;
 use blixard_node::input::Input;
 use blixard_node::notes::{Note, Noted, VmNews};
-use blixard_node::spec::{Isolation, Phase};
+use blixard_node::spec::{Isolation, Phase, RestartPolicy};
 use blixard_node::state::Vm;
 use blixard_node::time::{Duration, Time};
 
-use super::{Finding, Rule, Turn};
+use super::{Finding, Rule, Turn, model};
 
 /// The longest time between two lists of the hypervisor's runs.
 const LIST_EVERY: Duration = Duration::from_secs(10);
@@ -298,6 +298,10 @@ impl Life {
                     self.starts = Some(report.restarts + 1);
                     let is_unknown = vm.spec.health.is_none() && now.since(self.since) < SETTLED_AFTER;
                     report.phase == Phase::Running && !(is_unknown && report.health.is_some())
+                }
+                // A list must confirm the end of a pinned VM.
+                Step::Failed if report.phase == Phase::Stopping => {
+                    vm.spec.restart != RestartPolicy::Always && model::stays(vm)
                 }
                 Step::Failed => {
                     matches!(report.phase, Phase::Failed | Phase::Exited) && !report.reason.is_empty()

@@ -8,6 +8,7 @@ use blixard_node::config::NodeConfig;
 use blixard_node::ids::NodeId;
 use blixard_node::input::Input;
 use blixard_node::message::Body;
+use blixard_node::notes::Note;
 use blixard_node::request::Request;
 use blixard_node::state::State;
 use blixard_node::stored::{EntryKind, LogEntry};
@@ -89,6 +90,12 @@ impl Maintenance {
         let (me, keyring) = (turn.node.id(), &state.keyring);
         let lacks_key = keyring.newest > 0 && !keyring.copies.iter().any(|copy| copy.reader.node == me);
         self.may_transfer |= lacks_key || state.hosts.get(&me).is_none_or(|host| host.leaving);
+        // A new leader may apply the loss and the return of a host in one turn.
+        for noted in turn.notes {
+            if let Note::Lost { host } = &noted.note {
+                self.leased.remove(host);
+            }
+        }
         let watched =
             state.hosts.iter().filter(|(node, host)| !host.lost && host.incarnation.0 != 0 && **node != me);
         self.leased =

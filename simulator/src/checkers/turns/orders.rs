@@ -1,13 +1,14 @@
 //! Orders: the hypervisor gets the documented times and the right names, and a VM that arrives may take any time.
 //! No VM starts that another host may have.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::config::NodeConfig;
-use blixard_node::hypervisor::{HypervisorRequest as Order, Run};
+use blixard_node::hypervisor::{HypervisorRequest as Order, Run, VmEvent};
 use blixard_node::ids::{Epoch, NodeId};
+use blixard_node::input::Input;
 use blixard_node::spec::Isolation;
-use blixard_node::time::Duration;
+use blixard_node::time::{Duration, Time};
 
 use super::{Finding, Rule, Turn};
 
@@ -18,9 +19,17 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 pub(super) struct Orders {
     /// The runs that were sent to another host, with that host and their epoch there.
     sent: BTreeMap<Run, (NodeId, Epoch)>,
+    /// The runs that have exited since the last order to receive them. A kill only confirms their end.
+    exited: BTreeSet<Run>,
 }
 
 impl Rule for Orders {
+    fn input(&mut self, _: Time, input: &Input) {
+        if let Input::HypervisorEvent { run, event: VmEvent::Exited { .. } } = input {
+            self.exited.insert(*run);
+        }
+    }
+
     fn turn(&mut self, turn: &Turn<'_>, config: &NodeConfig) -> Result<(), Finding> {
         for (_, order) in turn.orders {
             match order {
@@ -50,7 +59,8 @@ impl Rule for Orders {
                         "was started, although another host may have it",
                     );
                 }
-                Order::Kill { run } | Order::Stop { run, .. } => {
+                Order::Receive { run, .. } => drop(self.exited.remove(run)),
+                Order::Kill { run } | Order::Stop { run, .. } if !self.exited.contains(run) => {
                     let vm = turn.vm(run.vm).filter(|vm| vm.spec.on_isolation != Some(Isolation::Stop));
                     if vm.is_some_and(|vm| vm.receiver == Some((config.id, run.epoch))) {
                         return turn.wrong_vm(

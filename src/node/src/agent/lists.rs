@@ -17,10 +17,6 @@ impl Agent {
     /// request.
     pub(super) fn take_list(&mut self, request: OpId, views: Vec<RunView>, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
-        if self.listed {
-            self.resume_if_there_is_room(ctx);
-        }
-        self.listed = true;
         // The answers to earlier requests are outdated.
         self.ops.retain(|id, op| *op != Op::List || *id > request);
         self.list_at = now + LIST_EVERY;
@@ -28,16 +24,18 @@ impl Agent {
         for view in views {
             by_vm.entry(view.run.vm).or_default().push(view);
         }
-        let is_covered = |local: &LocalVm| local.newest_op < request;
-        let known: Vec<_> =
-            self.vms.iter().filter(|(_, local)| is_covered(local)).map(|(vm, _)| *vm).collect();
-        for vm in known {
-            match by_vm.remove(&vm) {
-                Some(views) => {
-                    self.is_listed(vm, &views, ctx);
-                    self.note_pause(vm, &views);
-                }
-                None => self.is_not_listed(vm, ctx),
+        // Ends come first. After an order to resume, this list would no longer count for the VM.
+        for vm in self.covered_by(request).into_iter().filter(|vm| !by_vm.contains_key(vm)) {
+            self.is_not_listed(vm, ctx);
+        }
+        if self.listed {
+            self.resume_if_there_is_room(ctx);
+        }
+        self.listed = true;
+        for vm in self.covered_by(request) {
+            if let Some(views) = by_vm.remove(&vm) {
+                self.is_listed(vm, &views, ctx);
+                self.note_pause(vm, &views);
             }
         }
         by_vm.retain(|vm, _| !self.vms.contains_key(vm));
@@ -57,6 +55,12 @@ impl Agent {
         if self.has_lease(now) {
             self.extend(ctx);
         }
+    }
+
+    /// The VMs without an operation since a request for a list.
+    fn covered_by(&self, request: OpId) -> Vec<VmId> {
+        let is_covered = |local: &LocalVm| local.newest_op < request;
+        self.vms.iter().filter(|(_, local)| is_covered(local)).map(|(vm, _)| *vm).collect()
     }
 
     /// Updates a VM that the hypervisor has listed, unless the agent's state agrees with the list
@@ -119,7 +123,10 @@ impl Agent {
     /// Updates a VM that is missing in the hypervisor's list: none of its runs is alive.
     fn is_not_listed(&mut self, vm: VmId, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
-        let Some(state) = self.vms.get(&vm).map(|local| local.state) else { return };
+        let Some(local) = self.vms.get_mut(&vm) else { return };
+        self.urgent |= local.end_needs_list();
+        local.is_exit_unconfirmed = false;
+        let state = local.state;
         match state {
             VmState::Idle | VmState::Preparing(_) | VmState::Purging(_) => return,
             VmState::Running(_) | VmState::Unknown(_) => ctx.hit(Probe::ExitFoundByList),

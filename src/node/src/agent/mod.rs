@@ -271,7 +271,8 @@ impl Agent {
         ctx.note(Note::LeaseEnded { silent_for: ended.since(self.served.unwrap_or(ended)) });
         self.assignments = Assignments::Expired;
         for local in self.vms.values_mut() {
-            local.was_frozen = local.run().is_some();
+            // The first list may still show a run of an earlier process, as it was before the freeze.
+            local.was_frozen = local.run().is_some() || !self.listed;
             local.frozen_since = end.filter(|_| local.run_to_extend().is_some() && !pinned(local));
             if local.frozen_since.is_some() {
                 local.tell(VmNews::Frozen, ctx);

@@ -469,6 +469,10 @@ impl Agent {
             }
             local.exited(*exit, reason, now);
             local.tell(VmNews::Ended(truncate_reason(exit.or_reason(reason))), ctx);
+            local.is_exit_unconfirmed = true;
+            if local.end_needs_list() {
+                self.list_at = now;
+            }
             self.urgent = true;
         }
     }

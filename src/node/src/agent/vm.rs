@@ -118,6 +118,8 @@ pub(super) struct LocalVm {
     pub(super) was_started: bool,
     /// An exit that was reported while the agent had no assignments.
     pub(super) early_exit: Option<(Run, Exit, String)>,
+    /// Only an exit says that the run has ended. That may be late news of an earlier start.
+    pub(super) is_exit_unconfirmed: bool,
 }
 
 checkpointed! {
@@ -133,7 +135,7 @@ checkpointed! {
         9 newest_op, 10 unconfirmed, 11 is_prepared, 12 keeps_volumes, 13 is_purged, 14 artifact,
         15 no_graceful_stop, 16 paused, 17 live_move, 18 is_only_here, 19 was_frozen, 20 frozen_since,
         21 note, 22 start_timed_out, 23 first_stop, 24 failures, 25 retry_at, 26 ended_under, 27 reason,
-        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on
+        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on, 33 is_exit_unconfirmed
     });
 }
 
@@ -178,6 +180,7 @@ impl LocalVm {
             counted: None,
             was_started: false,
             early_exit: None,
+            is_exit_unconfirmed: false,
         }
     }
 
@@ -283,6 +286,7 @@ impl LocalVm {
     pub(super) fn set_state(&mut self, state: VmState, now: Time) {
         self.state = state;
         self.state_since = now;
+        self.is_exit_unconfirmed &= state == VmState::Idle;
         (self.paused, self.live_move, self.frozen_since) = (None, None, None);
         self.note.clear();
         self.checks = Checks::default();
@@ -386,6 +390,13 @@ impl LocalVm {
         under.is_some() && self.ended_under == under
     }
 
+    /// Whether a list must confirm the end of a pinned VM before it is reported. The cluster takes an ended VM
+    /// from a lost host, and no deadline would freeze this one.
+    pub(super) fn end_needs_list(&self) -> bool {
+        let is_news = |assigned: &Assignment| assigned.pinned && !assigned.ended && self.has_ended();
+        self.is_exit_unconfirmed && self.assignment.as_ref().map_or(self.runs_on, is_news)
+    }
+
     /// The run that is alive, or may be.
     pub(super) fn run(&self) -> Option<Run> {
         match self.state {
@@ -452,6 +463,7 @@ impl LocalVm {
             }
             (VmState::Preparing(_), _) => Phase::Preparing,
             (_, Wanted::Stopped) => Phase::Stopping,
+            (VmState::Idle, Wanted::Running) if self.end_needs_list() => Phase::Stopping,
             (VmState::Idle, Wanted::Running) if self.has_ended() => Phase::Exited,
             (VmState::Idle, Wanted::Running) if self.failures > 0 => Phase::Failed,
             (VmState::Idle | VmState::Purging(_), Wanted::Running) => Phase::Pending,

@@ -4,8 +4,9 @@
 
 use super::Node;
 use crate::effects::Effects;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, Revision};
 use crate::member::Member;
+use crate::state::State;
 
 impl Node {
     /// The member directory as the node knows it, voters first.
@@ -24,9 +25,28 @@ impl Node {
         members
     }
 
+    /// Chooses the directory for the network after a redirect.
+    pub(super) fn redirected(&self, leader: Option<NodeId>, out: &mut Effects) {
+        if let Some(members) = leader.and_then(|leader| self.members_to_reach(leader)) {
+            out.directory = Some(members);
+        }
+        // The agent's directory may have older addresses, and lack members.
+        if let (Some(named), Some(state)) = (&mut out.directory, self.newer_replica()) {
+            named.retain(|member| !state.hosts.contains_key(&member.node));
+            named.splice(..0, state.directory(self.controller.voters()));
+        }
+    }
+
+    /// The replica, if it is known to be newer than the agent's directory.
+    fn newer_replica(&self) -> Option<&State> {
+        // Older versions store no revision.
+        let told = Some(self.agent.members_revision()).filter(|told| *told > Revision(0))?;
+        self.state().filter(|state| state.revision > told.max(self.assignments_revision()))
+    }
+
     /// The directory for the network after a redirect to `leader`, if the replica may hide that leader's address.
     /// A voter that was demoted while it was away does not know that its replica is outdated.
-    pub(super) fn members_to_reach(&self, leader: NodeId) -> Option<Vec<Member>> {
+    fn members_to_reach(&self, leader: NodeId) -> Option<Vec<Member>> {
         let state = self.state()?;
         let is_unknown = !state.hosts.contains_key(&leader) && !state.removed.contains(&leader);
         (is_unknown || state.revision < self.assignments_revision()).then(|| self.agent.members().to_vec())

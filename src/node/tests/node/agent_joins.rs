@@ -105,6 +105,19 @@ fn voter_with_an_old_replica_gets_the_address_of_a_leader_that_joined_later() {
 }
 
 #[test]
+fn redirect_does_not_replace_the_addresses_of_a_newer_replica() {
+    let mut disk = disk_of_voter(20);
+    disk.agent.members = members(&[1]);
+    disk.agent.members[0].address = "old:7001".into();
+    disk.agent.members_revision = Revision(10);
+    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
+    let of_replica = agent.run(INSTANT).directory.take().expect("the first turn gives one");
+    assert_eq!(of_replica.len(), 3);
+    agent.deliver(1, not_leader(None, &[3]));
+    assert_eq!(agent.directory, Some([of_replica, members(&[3])].concat()));
+}
+
+#[test]
 fn redirect_does_not_bring_back_a_removed_host() {
     let told = members(&[1, 3, REMOVED]);
     assert_eq!(redirected_voter(20, told.clone(), 3).directory, Some(members(&[1, 3])));

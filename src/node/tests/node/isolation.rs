@@ -3,7 +3,7 @@
 use blixard_node::hypervisor::NO_DEADLINE;
 use blixard_node::spec::Isolation;
 
-use crate::agent_fixture::{TTL, TestAgent, run, running, to_run};
+use crate::agent_fixture::{TTL, TestAgent, run, running, to_run, to_run_with_policy};
 use crate::prelude::*;
 use crate::state_fixture::{TestState, generation_of, host};
 
@@ -135,4 +135,26 @@ fn vm_with_the_policy_stop_starts_again_if_its_daemon_stood_still_with_an_answer
     let ack = HeartbeatAck { assignments: Some(vec![assignment]), ..agent.ack(&ack) };
     agent.now = agent.lease_end().unwrap();
     agent.acknowledge(1, ack).expect_requests(["kill 1/1"]);
+}
+
+#[test]
+fn vm_with_the_policy_stop_starts_again_if_the_lease_ends_before_the_first_list() {
+    let restarts = Arc::new(VmSpec { on_isolation: Some(Isolation::Stop), ..spec() });
+    let mut agent = TestAgent::open();
+    agent.leader = Some(NodeId(1));
+    agent.run(SECOND).assign(vec![Assignment { spec: Some(restarts), ..to_run(1, 1) }]).leader = None;
+    agent.run(TTL + SECOND).complete_last_list(vec![running(1, 1)]).leader = Some(NodeId(1));
+    agent.run(secs(5)).expect_requests(["kill 1/1"]);
+}
+
+/// The exit may belong to an earlier start. The cluster would then take a running VM from its lost host.
+#[test]
+fn end_of_a_pinned_vm_is_reported_only_after_a_list_confirms_it() {
+    for (listed, phase) in [(vec![], Phase::Exited), (vec![running(1, 1)], Phase::Stopping)] {
+        let mut agent =
+            TestAgent::running(Assignment { pinned: true, ..to_run_with_policy(RestartPolicy::Never) });
+        agent.running = None;
+        agent.vm_exits(run(1, 1), Exit::PoweredOff, "").run(SECOND).expect_phase(Phase::Stopping);
+        agent.complete_last_list(listed).run(SECOND).expect_phase(phase);
+    }
 }

@@ -57,6 +57,7 @@ fn possible_answers_pass() {
         op(VmCall::Start, Seen::NoRoom),
         op(VmCall::Start, done(2)),
         op(VmCall::Start, done(2)),
+        op(VmCall::Start, Seen::NoRoom),
         got(5, 2, Wanted::Running, false),
         op(VmCall::Stop, done(3)),
         op(VmCall::Stop, done(3)),
@@ -94,7 +95,7 @@ fn impossible_answers_are_illegal() {
     // A start after the VM has ended raises the generation once.
     fails(&[created(5), op(VmCall::Start, done(2)), op(VmCall::Start, done(4))]);
     fails(&[created(5), op(VmCall::Stop, done(2))]);
-    fails(&[created(5), op(VmCall::Start, done(2)), op(VmCall::Start, Seen::NoRoom)]);
+    fails(&[created(5), op(VmCall::Move, Seen::NoRoom)]);
     fails(&[op(VmCall::Create, Seen::Exists)]);
     fails(&[created(5), op(VmCall::Stop, Seen::Deleting)]);
 }

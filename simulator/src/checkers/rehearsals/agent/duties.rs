@@ -169,6 +169,8 @@ impl Vm {
             Some((built, fact)) => *fact == Fact::Yes && report.artifact != *built,
             None => report.artifact.is_some(),
         };
+        let awaits_list =
+            phase == Phase::Stopping && told.pinned && known.has_unlisted_exit && known.ended != Fact::No;
         rules(&[
             (report.reason.len() > REASON_LEN_MAX, "reports a reason that is too long"),
             (
@@ -183,7 +185,7 @@ impl Vm {
                 phase == Phase::Running && self.is_in_place() && self.is(RunState::Starting),
                 "reports a start or an arrival too early",
             ),
-            (known.is_sure() && !self.phases(told).contains(&phase), "reports a wrong phase"),
+            (known.is_sure() && !awaits_list && !self.phases(told).contains(&phase), "reports a wrong phase"),
             (
                 is_up && report.reason.starts_with("it did not move") != has_failed,
                 "misreports the end of a move",

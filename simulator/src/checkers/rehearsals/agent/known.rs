@@ -73,6 +73,8 @@ pub(super) struct Known {
     pub(super) ended: Fact,
     pub(super) froze: Fact,
     pub(super) runs_on: bool,
+    /// No list has come since an exit.
+    pub(super) has_unlisted_exit: bool,
     pub(super) sick: Fact,
     pub(super) has_passed: bool,
     pub(super) failing_since: Option<Time>,

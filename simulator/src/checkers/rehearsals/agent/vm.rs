@@ -120,6 +120,7 @@ impl Vm {
         let known = &mut self.known;
         if !known.awaits(Work::Stop) {
             known.worked_until(now);
+            known.has_unlisted_exit = true;
             known.pending.take_if(|pending| pending.work == Work::Start);
             known.apply_policy(
                 run,
@@ -161,6 +162,7 @@ impl Vm {
             known.booting = None;
         }
         known.ending.take_if(|_| is_newest && state.is_none());
+        known.has_unlisted_exit &= !is_newest;
         if !is_newest || known.is_informed {
             return;
         }

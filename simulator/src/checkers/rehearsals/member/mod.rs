@@ -276,7 +276,8 @@ impl<'a> Scene<'a> {
                 (!self.alive.is_empty(), "exits while its VMs are alive"),
             ])?;
             let phrase = self.leave();
-            self.story.extend(["the daemon exits", phrase]);
+            self.story.push("the daemon exits");
+            self.story.push(phrase);
             return Ok(());
         }
         let ends_runs = self.disk.agent.must_end_runs && self.is_member();

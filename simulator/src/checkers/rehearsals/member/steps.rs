@@ -42,7 +42,9 @@ impl Scene<'_> {
             }
             _ => (self.disturb(step, one, other, can_be_odd), Ok(())),
         };
-        self.story.extend(Some(phrase).filter(|phrase| !phrase.is_empty()));
+        if !phrase.is_empty() {
+            self.story.push(phrase);
+        }
         verdict
     }
 

@@ -16,8 +16,8 @@ use blixard_node::state::sessions::Answer;
 use blixard_node::stored::Stored;
 use blixard_node::time::{Duration, Now, Time, WallMs};
 use blixard_node::{Node, bootstrap};
-use blixard_runtime::run_turn;
 
+use super::super::transcript::run_turn;
 use super::super::{CLUSTER, Stage, rules};
 use super::{Outcome, hosts, one_of};
 use crate::checkers::{Checkers, turns};

@@ -9,8 +9,8 @@ use blixard_node::message::{Body, Message};
 use blixard_node::probes::Probe;
 use blixard_node::request::Request;
 use blixard_node::time::{Duration, Now, Time, WallMs};
-use blixard_runtime::run_turn;
 
+use super::super::transcript::run_turn;
 use super::super::{Verdict, rules};
 use super::clients::Clients;
 use super::host::{HOSTS_MAX, Host, key, place};

@@ -16,15 +16,15 @@ use crate::supervise::cgroup;
 /// the VM's lock open. They may take a moment to die.
 ///
 /// A process that dropped the token and the lock, in a run without a cgroup, is not found.
-pub(super) fn kill_processes(state: &StateDir, run: Run, dir: &RunDir, token: &str) {
+pub(super) fn kill_processes(state: &StateDir, run: Run, dir: &RunDir, token: Option<&str>) {
     if let Some(cgroup) = dir.cgroup() {
         cgroup::kill(&cgroup);
     }
     kill_by_token_or_lock(token, &state.lock_path(run));
 }
 
-fn kill_by_token_or_lock(token: &str, lock: &Path) {
-    let variable = format!("{TOKEN_VAR}={token}");
+fn kill_by_token_or_lock(token: Option<&str>, lock: &Path) {
+    let variable = token.map(|token| format!("{TOKEN_VAR}={token}"));
     let lock = fs::metadata(lock).ok().map(|file| (file.dev(), file.ino()));
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = process.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
@@ -36,7 +36,7 @@ fn kill_by_token_or_lock(token: &str, lock: &Path) {
             continue;
         };
         let path = process.path();
-        if has_variable(&path, variable.as_bytes())
+        if variable.as_ref().is_some_and(|variable| has_variable(&path, variable.as_bytes()))
             || lock.is_some_and(|lock| has_own_files(&path) && has_open(&path, lock))
         {
             let _ = pidfd_send_signal(&pidfd, Signal::KILL);
@@ -113,7 +113,7 @@ mod tests {
                 std::thread::yield_now();
             }
         }
-        kill_by_token_or_lock("cafe", &lock);
+        kill_by_token_or_lock(Some("cafe"), &lock);
         assert_eq!(with_token.wait().unwrap().signal(), Some(9));
         assert_eq!(with_lock.wait().unwrap().signal(), Some(9));
         assert!(unrelated.try_wait().unwrap().is_none());

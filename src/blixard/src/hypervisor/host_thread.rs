@@ -464,7 +464,7 @@ impl HostThread {
         }
         if now >= vm.kill_at() {
             warn!(vm = %id, epoch = %vm.run.epoch, "killing the VM: its supervisor missed the deadline");
-            cleanup::kill_processes(&self.state, vm.run, &vm.dir, &vm.token);
+            cleanup::kill_processes(&self.state, vm.run, &vm.dir, Some(&vm.token));
             vm.retry_kill_at(now + 10 * RETRY);
         }
         None
@@ -476,7 +476,7 @@ impl HostThread {
         if let Some(ended) = vm.dir.end() {
             return Some(ended);
         }
-        cleanup::kill_processes(&self.state, vm.run, &vm.dir, &vm.token);
+        cleanup::kill_processes(&self.state, vm.run, &vm.dir, Some(&vm.token));
         if cleanup::has_processes_in_cgroup(&vm.dir) {
             return None;
         }

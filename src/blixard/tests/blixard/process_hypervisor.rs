@@ -269,6 +269,23 @@ fn incomplete_record_is_removed() {
     assert_eq!(host.run("sleep 1000", Duration::from_secs(60)), Ok(Done::Started));
 }
 
+/// Otherwise the daemon would confirm its stop, and it could run twice.
+#[test]
+fn run_with_a_damaged_record_is_killed_before_the_first_list() {
+    let mut host = Host::new();
+    assert_eq!(host.run("exec sleep 1000", Duration::from_secs(600)), Ok(Done::Started));
+    eventually("the VM runs", || !host.guests().is_empty());
+    let guests = host.guests();
+    host.close();
+    fs::write(host.dir().join("record.json"), "{\"form").unwrap();
+    host.reopen();
+    host.expect_exit(Exit::Crashed, "could not read its record");
+    let alive = crate::host::processes(|_, cmdline| !cmdline.is_empty());
+    assert!(guests.iter().all(|guest| !alive.contains(guest)));
+    assert_eq!(host.call(HypervisorRequest::List), Ok(Done::Listed(vec![])));
+    assert_eq!(host.run("sleep 1000", Duration::from_secs(60)), Ok(Done::Started));
+}
+
 #[test]
 fn daemon_without_permission_keeps_earlier_vms_and_refuses_new_ones() {
     let mut host = Host::new();

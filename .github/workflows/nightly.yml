@@ -140,16 +140,22 @@ jobs:
   explore:
     runs-on: ubuntu-latest
     timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        corpus: [corpus, regressions]
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - name: Guided search with a new seed
-        run: cargo sim explore --seed "$(date -u +%Y%m%d)" --time 90m --max-failures 20
+        run: >
+          cargo sim explore --seed "$(date -u +%Y%m%d)${{ strategy.job-index }}" --time 90m
+          --max-failures 20 --corpus tests/${{ matrix.corpus }}
       - name: Keep the scenarios that failed
         if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: explored
+          name: explored-${{ matrix.corpus }}
           path: target/explored
 
   exhaust:

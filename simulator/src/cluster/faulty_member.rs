@@ -67,6 +67,13 @@ impl FaultyMembers {
         self.sent.contains(&id)
     }
 
+    /// Whether a message from `host` is the late refusal of an earlier faulty member. It could confirm that of
+    /// the current one.
+    pub(super) fn is_second_refusal(&self, host: usize, id: u64, body: &Body) -> bool {
+        let is_earlier = self.current.as_ref().is_some_and(|member| member.host != host);
+        is_earlier && matches!(body, Body::Refused { .. }) && self.sent(id)
+    }
+
     /// The source of the damaged messages, if the faulty member is on one of these hosts. It also
     /// damages copies of the messages that the member sends and receives.
     pub(super) fn on(&mut self, hosts: [usize; 2]) -> Option<&mut DamagedMessages> {

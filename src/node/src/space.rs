@@ -83,8 +83,7 @@ pub struct KeptVolumes {
 pub struct VolumeList(Arc<[KeptVolumes]>);
 
 impl VolumeList {
-    /// The largest length. No host has more VMs, see
-    /// [`Settings::host_bytes_max`](crate::config::Settings::host_bytes_max).
+    /// The largest length. A host with more reports the first ones by name.
     pub const LEN_MAX: usize = 4_096;
 
     /// None if the list is too long or out of order.

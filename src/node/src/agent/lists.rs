@@ -112,10 +112,11 @@ impl Agent {
         local.set_state(VmState::Starting(view.run, OpId(self.next_op)), now);
     }
 
-    /// Whether only lists can show that an adopted guest is ready, or is frozen before the first lease.
+    /// Whether only lists can show that an adopted guest is ready, is frozen before the first lease, or has ended.
     fn depends_on_lists(&self, local: &LocalVm) -> bool {
         match local.state {
             VmState::Starting(..) => local.adopted_start().is_some(),
+            VmState::Idle => local.end_needs_list(),
             _ => local.run().is_some() && self.assignments == Assignments::Unknown,
         }
     }

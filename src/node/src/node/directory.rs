@@ -2,6 +2,8 @@
 //!
 //! The daemon admits all hosts of the directory. So it has none that the node knows to be removed.
 
+use std::collections::BTreeMap;
+
 use super::Node;
 use crate::effects::Effects;
 use crate::ids::{NodeId, Revision};
@@ -30,10 +32,15 @@ impl Node {
         if let Some(members) = leader.and_then(|leader| self.members_to_reach(leader)) {
             out.directory = Some(members);
         }
-        // The agent's directory may have older addresses, and lack members.
+        // The agent's directory may have older addresses. Those of unconfirmed members are from redirects.
         if let (Some(named), Some(state)) = (&mut out.directory, self.newer_replica()) {
-            named.retain(|member| !state.hosts.contains_key(&member.node));
-            named.splice(..0, state.directory(self.controller.voters()));
+            let mut newer: BTreeMap<_, _> =
+                state.directory(&[]).into_iter().map(|member| (member.node, member)).collect();
+            for member in named.iter_mut().filter(|member| !self.agent.is_unconfirmed(member.node)) {
+                if let Some(newer) = newer.remove(&member.node) {
+                    *member = newer;
+                }
+            }
         }
     }
 

@@ -112,9 +112,9 @@ fn redirect_does_not_replace_the_addresses_of_a_newer_replica() {
     disk.agent.members_revision = Revision(10);
     let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
     let of_replica = agent.run(INSTANT).directory.take().expect("the first turn gives one");
-    assert_eq!(of_replica.len(), 3);
+    assert_ne!(of_replica[0].address, "old:7001");
     agent.deliver(1, not_leader(None, &[3]));
-    assert_eq!(agent.directory, Some([of_replica, members(&[3])].concat()));
+    assert_eq!(agent.directory, Some([of_replica[..1].to_vec(), members(&[3])].concat()));
 }
 
 #[test]

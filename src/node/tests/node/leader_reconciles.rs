@@ -152,6 +152,23 @@ fn no_vm_makes_room_on_a_host_that_is_about_to_be_marked_lost() {
 }
 
 #[test]
+fn vms_that_fit_nowhere_do_not_keep_others_from_getting_room() {
+    let mut setup = Setup::new(&[1, 2, 3], 4);
+    (1..=3).for_each(|id| setup.host(id).cordoned = true);
+    let mut whole = VmSpec { resources: setup.host(4).spec.capacity, ..spec() };
+    setup.vm("batch", whole.clone(), Some(4));
+    whole.scheduling.priority = 9;
+    setup.vm("web", whole.clone(), None).wanted = Wanted::Running;
+    whole.resources.vcpus += 1;
+    for number in 0..17 {
+        setup.vm(&format!("huge-{number}"), whole.clone(), None).wanted = Wanted::Running;
+    }
+    let mut leader = setup.lead();
+    leader.run(SECOND * 2);
+    assert_eq!(leader.proposed("room for web: stop 1"), 1, "{:?}", leader.proposals());
+}
+
+#[test]
 fn hosts_get_the_directory_with_their_next_lease_after_the_level_has_risen() {
     let mut setup = Setup::new(&[1, 2, 3], 4);
     (setup.level, setup.ack_max) = (Level(2), SNAPSHOT + 1);

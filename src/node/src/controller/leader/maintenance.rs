@@ -30,8 +30,8 @@ const MAINTAIN_EVERY: Duration = Duration::from_millis(431);
 const PLACEMENTS_MAX: usize = 64;
 /// The interval at which the leader looks for VMs that are in the way of one that waits.
 const MAKE_ROOM_EVERY: Duration = Duration::from_millis(500);
-/// The most waiting VMs for which it does that.
-const ROOM_TRIES_MAX: usize = 16;
+/// So many waiting VMs, those with the highest priorities, do not share their turns with all others.
+const FIRST_IN_LINE: usize = 16;
 /// A learner counts as caught up when it lacks at most this many entries.
 const LAG_MAX: u64 = 64;
 
@@ -88,7 +88,7 @@ impl Leader<'_> {
     }
 
     /// Stops VMs in favour of one that waits with a higher priority. That needs a look at all VMs, so the
-    /// leader does it for one waiting VM at a time, in turn.
+    /// leader does it for one of the first waiting VMs and one of the others at a time, in turn.
     fn make_room(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         // VMs must not stop on a host that is about to be marked lost.
@@ -97,12 +97,13 @@ impl Leader<'_> {
             return;
         }
         self.leader_state.make_room_at = now + MAKE_ROOM_EVERY;
-        let waiting: Vec<&Vm> = self.state.unplaced().take(ROOM_TRIES_MAX).collect();
-        let next = self.leader_state.room_tries % waiting.len().max(1);
+        let waiting: Vec<&Vm> = self.state.unplaced().collect();
+        let (first, others) = waiting.split_at(waiting.len().min(FIRST_IN_LINE));
+        let tries = self.leader_state.room_tries;
         self.leader_state.room_tries += 1;
-        let Some(vm) = waiting.get(next) else { return };
-        let (name, vms) = (vm.name.clone(), self.state.in_the_way_of(vm));
-        if !vms.is_empty() {
+        let next = [first, others].into_iter().filter_map(|line| line.get(tries % line.len().max(1)));
+        let mut plans = next.map(|vm| (vm.name.clone(), self.state.in_the_way_of(vm)));
+        if let Some((name, vms)) = plans.find(|(_, vms)| !vms.is_empty()) {
             ctx.hit(Probe::RoomMade);
             self.propose_task(Task::AssignVms, Action::MakeRoom { name, vms }, ctx);
         }

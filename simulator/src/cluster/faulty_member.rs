@@ -1,7 +1,7 @@
 //! A faulty member that sends damaged messages, also under other node IDs. No other member may end
 //! or get stuck because of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::level::Level;
@@ -38,6 +38,8 @@ pub(super) struct FaultyMembers {
     senders: BTreeSet<NodeId>,
     /// The numbers of the damaged messages.
     sent: BTreeSet<u64>,
+    /// For each host: the sender of the false refusals since a leader last welcomed it.
+    refused_by: BTreeMap<usize, usize>,
 }
 
 #[derive(Debug)]
@@ -67,11 +69,16 @@ impl FaultyMembers {
         self.sent.contains(&id)
     }
 
-    /// Whether a message from `host` is the late refusal of an earlier faulty member. It could confirm that of
-    /// the current one.
-    pub(super) fn is_second_refusal(&self, host: usize, id: u64, body: &Body) -> bool {
-        let is_earlier = self.current.as_ref().is_some_and(|member| member.host != host);
-        is_earlier && matches!(body, Body::Refused { .. }) && self.sent(id)
+    /// Whether a message may arrive. A false refusal may not, if it could confirm that of another faulty member.
+    pub(super) fn lets_through(&mut self, (from, to): (usize, usize), id: u64, body: &Body) -> bool {
+        match body {
+            Body::Refused { .. } if self.sent(id) => {
+                return *self.refused_by.entry(to).or_insert(from) == from;
+            }
+            Body::Joined { .. } if !self.sent(id) => drop(self.refused_by.remove(&to)),
+            _ => {}
+        }
+        true
     }
 
     /// The source of the damaged messages, if the faulty member is on one of these hosts. It also

@@ -69,9 +69,10 @@ impl Simulation<'_, Cluster> {
         let [kind, term, index, count, commit] = trace_values::message(&message);
         let host = &mut self.hosts[number];
         let is_home = host.node == to;
-        let is_old = id <= self.system.last_old_message
-            || self.system.faulty_members.is_second_refusal(from, id, &message.body);
-        let receives = is_home && !host.own.suspended && !is_old;
+        let receives = is_home
+            && !host.own.suspended
+            && id > self.system.last_old_message
+            && self.system.faulty_members.lets_through((from, number), id, &message.body);
         let Some(process) = host.process.as_mut().filter(|_| receives) else {
             if !is_home {
                 self.hit(ClusterProbe::MessageForLostNode);

@@ -224,7 +224,11 @@ fn paused_run_that_is_no_longer_assigned_does_not_continue_before_its_kill() {
 #[test]
 fn paused_vm_that_a_list_lacks_has_ended_and_does_not_continue() {
     let mut agent = TestAgent::open();
-    agent.leader = Some(NodeId(1));
-    agent.complete_last_list(vec![paused(1)]).run(millis(100)).assign(vec![to_run(1, 1)]);
+    agent.assign(vec![to_run(1, 1)]).leader = Some(NodeId(1));
+    agent
+        .complete_last_list(vec![paused(1)])
+        .deliver(1, Body::WakeUp)
+        .run(millis(500))
+        .expect_phase(Phase::Paused);
     agent.set_running([]).run(SECOND).expect_requests([]).expect_phase(Phase::Failed);
 }

@@ -26,7 +26,7 @@ pub(super) fn rehearse(rng: &mut Rng) -> Verdict {
             2 | 3 => network.gone(place),
             // A host that has lost its store still has its key.
             4 if place.port == 1 => {
-                network.connected(Peer { incarnation: Incarnation(3), ..peer }, Place::of(8), key(node))
+                network.connected(Peer { incarnation: Incarnation(3), ..peer }, Place::of(8), key(node));
             }
             4 => network.connected(
                 Peer { incarnation: Incarnation(2), ..peer },

@@ -134,6 +134,19 @@ fn leader_without_a_recorded_key_creates_no_keyring() {
 }
 
 #[test]
+fn keyring_is_created_only_if_a_majority_of_the_voters_gets_a_copy() {
+    let secrets = Secrets::Open([("token".to_owned(), Secret::from(b"abc".to_vec()))].into());
+    for (without_key, keyrings) in [(2..=3, 0), (3..=3, 1)] {
+        let mut setup = Setup::new(&[1, 2, 3], 3);
+        without_key.for_each(|id| setup.host(id).spec = offer(id).with_key(None));
+        let mut leader = setup.lead();
+        leader.write(create("web", VmSpec { secrets: secrets.clone(), ..spec() }));
+        leader.run_with_heartbeats(SECOND, &[2, 3]);
+        assert_eq!(leader.proposed("share key 1"), keyrings);
+    }
+}
+
+#[test]
 fn no_vm_makes_room_on_a_host_that_is_about_to_be_marked_lost() {
     for (silence, makes_room) in [(Duration::ZERO, true), (SECOND * 20, false)] {
         let mut setup = Setup::new(&[1, 2, 3], 4);

@@ -172,6 +172,14 @@ impl Leader<'_> {
             return;
         }
         let Membership { voters, voters_outgoing, learners, .. } = self.consensus.log().membership();
+        let lacks_keys = |half: &[NodeId]| {
+            let with_key = half.iter().filter(|node| self.state.key_of(**node).is_some()).count();
+            !half.is_empty() && 2 * with_key <= half.len()
+        };
+        if self.state.keyring.newest == 0 && (lacks_keys(voters) || lacks_keys(voters_outgoing)) {
+            // The loss of a minority could take all copies with it.
+            return;
+        }
         let nodes = voters.iter().chain(voters_outgoing).chain(learners);
         let nodes: BTreeSet<NodeId> = nodes.copied().collect();
         let reader = |node: NodeId| Some(Reader { node, key: self.state.key_of(node)? });

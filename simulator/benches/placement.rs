@@ -81,7 +81,7 @@ fn main() {
         let spec = Arc::make_mut(&mut vm.spec);
         (spec.resources.vcpus, spec.scheduling.priority) = (1_000, 1);
         let watch = Stopwatch::start();
-        assert!(!cluster.state.in_the_way_of(&vm).is_empty());
+        assert!(!cluster.state.in_the_way_of(&vm, &[].into()).is_empty());
         let room = watch.elapsed_us();
         println!("{hosts:>5} hosts: {speed:>7} placements per second, room found in {room} µs");
     }

@@ -147,7 +147,7 @@ fn least_important_stop(
     let is_cheaper = |host: &&NodeId| room.without(**host, |other| yields(other, highest)).fits(vm, **host);
     // No VM stops only because of an anti-affinity.
     let has_choice = state.hosts.len() <= CHOICE_MAX && vm.spec.scheduling.anti_affinity.is_empty();
-    match state.hosts.keys().filter(|_| has_choice).find(is_cheaper) {
+    match state.hosts.keys().filter(|host| has_choice && !room.is_made_on(**host)).find(is_cheaper) {
         Some(host) => wrong(vm, format!("could get room on host {} from less important VMs", host.0)),
         None => Ok(()),
     }

@@ -145,11 +145,13 @@ impl Entry<'_> {
 fn at_rest(state: &State, vm: &Vm) -> Option<&'static str> {
     let lost = host_of(vm).and_then(|node| state.hosts.get(&node)).filter(|host| host.lost);
     let is_stopped = vm.wanted == Wanted::Stopped;
-    let may_execute = lost.is_some_and(|host| is_stopped && is_pinned(state, vm) && !host.off);
+    let has_ended = !is_stopped && !should_run(vm) && state.level >= Level(7);
+    let shown: &[Phase] = if has_ended { &[Phase::Exited] } else { &[Phase::Lost, Phase::Paused] };
+    let may_execute = lost.is_some_and(|host| (is_stopped || has_ended) && is_pinned(state, vm) && !host.off);
     let has_left = is_stopped && !vm.deleting && vm.assigned.is_none();
     first(&[
         (lost.is_some() && !should_run(vm) && !may_execute, "stays on a lost host"),
-        (lost.is_some() && ![Phase::Lost, Phase::Paused].contains(&vm.phase), "is not shown as lost"),
+        (lost.is_some() && !shown.contains(&vm.phase), "is not shown as lost"),
         (
             has_left && (vm.phase, vm.observed_generation) != (Phase::Stopped, vm.generation),
             "is not shown as stopped",

@@ -45,6 +45,7 @@ pub(super) fn about_plans(state: &State, like: &Vm, rng: &mut Rng) -> Result<(),
     let count = one_of(rng, &[1, 2, 64, 64]);
     let (waiting, new) = (plans::waiting(state), new_vm(state, like, rng));
     let vms = || waiting.iter().copied().take(WAITING_MAX).chain([&new]);
+    let overdue = state.hosts.keys().copied().filter(|node| node.0 % 2 == state.revision.0 % 2).collect();
     let is_listed = state.unplaced().map(|vm| vm.id).eq(waiting.iter().map(|vm| vm.id));
     let problem = first(&[
         (!is_listed || state.has_unplaced() == waiting.is_empty(), "has a wrong list of waiting VMs"),
@@ -54,7 +55,7 @@ pub(super) fn about_plans(state: &State, like: &Vm, rng: &mut Rng) -> Result<(),
         ),
         (!vms().all(|vm| places(state, vm)), "would choose a wrong host, or give a wrong reason"),
         (
-            vms().any(|vm| state.in_the_way_of(vm) != plans::in_the_way(state, vm)),
+            vms().any(|vm| state.in_the_way_of(vm, &overdue) != plans::in_the_way(state, vm, &overdue)),
             "would stop the wrong VMs to make room",
         ),
     ]);

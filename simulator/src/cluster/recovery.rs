@@ -217,7 +217,10 @@ impl Simulation<'_, Cluster> {
     /// and the others still need the outgoing voters.
     fn lost_old_quorum(&self) -> Option<String> {
         let intact = self.system.members.voters.iter().filter(|voter| self.is_intact(**voter));
-        let views = intact.filter_map(|voter| Some(&self.system.views[self.home_of(*voter)?]));
+        let views = intact.filter_map(|voter| {
+            // A voter that has missed its promotion is no candidate.
+            Some(&self.system.views[self.home_of(*voter)?]).filter(|view| view.voters.contains(voter))
+        });
         let proofs = views.map(|view| self.lost_quorum(view).filter(|_| !view.outgoing.is_empty()));
         proofs.collect::<Option<Vec<_>>>()?.pop()
     }

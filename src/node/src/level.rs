@@ -14,7 +14,7 @@
 //! | 4 | pinned VMs: they run on without a lease; leases that become shorter; VMs stay with their volumes; VMs can be moved by hand; starts wait for room; priorities and groups of VMs |
 //! | 5 | VMs move while they run |
 //! | 6 | a VM that moves while it runs keeps others of its group away from its next host, too; no volumes move to a host that leaves |
-//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network; stores with a journal |
+//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network; stores with a journal; ended pinned VMs stay on lost hosts |
 //!
 //! A host announces its level with a label. Versions of level 1 store and forward labels that they
 //! do not know, so all replicas have the same state.
@@ -40,6 +40,8 @@ impl Level {
     pub const KEPT_CAUSES: Self = Self(7);
     /// The first level whose hosts can read a store with a journal.
     pub const JOURNAL: Self = Self(7);
+    /// The first level whose pinned VMs stay assigned to a lost host even if they have ended.
+    pub const ENDED_PINS: Self = Self(7);
     /// The first level with [`Action::RaiseLevel`].
     pub const RAISED: Self = Self(2);
     /// The first level that stores the reason of a cordon.

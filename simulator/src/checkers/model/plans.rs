@@ -1,13 +1,14 @@
 //! The scheduler's plans: hosts for all waiting VMs, and the VMs that stop for a more important one.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use blixard_node::command::VmPlacement;
 use blixard_node::ids::NodeId;
 use blixard_node::state::{State, Vm};
 
 use super::room::Room;
-use super::{host_of, is_lost, needs_host, should_run};
+use super::{is_lost, needs_host, should_run};
 
 /// The leader compares at most so many hosts that could make room.
 pub(in crate::checkers) const CHOICE_MAX: usize = 16;
@@ -43,14 +44,21 @@ pub(in crate::checkers) fn placements(state: &State) -> Vec<VmPlacement> {
     waiting(state).into_iter().filter_map(place).collect()
 }
 
-/// The least important VMs whose stop lets `vm` start, and the fewest. Only a single host makes room at a time.
-pub(in crate::checkers) fn in_the_way(state: &State, vm: &Vm) -> Vec<VmPlacement> {
-    let stops =
-        |other: &Vm| host_of(other).is_some_and(|at| other.moves_to == Some(at) && !is_lost(state, at));
-    if state.vms.values().any(|other| stops(other)) {
+/// The least important VMs whose stop lets `vm` start, and the fewest. Only a single host makes room at a time,
+/// apart from those that are `overdue`.
+pub(in crate::checkers) fn in_the_way(
+    state: &State,
+    vm: &Vm,
+    overdue: &BTreeSet<NodeId>,
+) -> Vec<VmPlacement> {
+    let room = Room::of(state);
+    if state
+        .hosts
+        .keys()
+        .any(|node| room.is_made_on(*node) && !is_lost(state, *node) && !overdue.contains(node))
+    {
         return Vec::new();
     }
-    let room = Room::of(state);
     let choices = state.hosts.keys().filter_map(|node| Some((*node, in_the_way_on(&room, vm, *node)?)));
     let cost = |(_, vms): &(NodeId, Vec<&Vm>)| (vms.iter().map(|vm| priority(vm)).max(), vms.len());
     let Some((node, vms)) = choices.take(CHOICE_MAX).min_by_key(cost) else { return Vec::new() };
@@ -59,7 +67,7 @@ pub(in crate::checkers) fn in_the_way(state: &State, vm: &Vm) -> Vec<VmPlacement
 
 fn in_the_way_on<'a>(room: &Room<'a>, vm: &Vm, node: NodeId) -> Option<Vec<&'a Vm>> {
     // No VM stops because of an anti-affinity.
-    if !room.is_apart(vm, node) || !room.has_volumes(vm, node) {
+    if !room.is_apart(vm, node) || !room.has_volumes(vm, node) || room.is_made_on(node) {
         return None;
     }
     let is_enough =

@@ -99,6 +99,11 @@ impl<'a> Room<'a> {
         self.taking(node).find(|vm| vm.spec.ports.iter().any(is_same))
     }
 
+    /// Whether a VM stops on a host, and does not move to another one.
+    pub(in crate::checkers) fn is_made_on(&self, node: NodeId) -> bool {
+        self.on(node).iter().any(|vm| vm.moves_to == Some(node))
+    }
+
     /// The room of a VM that stops is reserved for VMs with a higher priority.
     pub(super) fn is_reserved(&self, vm: &Vm, node: NodeId) -> bool {
         let reserves = |other: &&Vm| {

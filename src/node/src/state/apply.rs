@@ -479,8 +479,9 @@ impl Apply<'_> {
             let may_run = self.state.vm(&name).is_some_and(|vm| self.state.may_run_without_lease(vm));
             self.state.with_vm(&name, |vm| {
                 if vm.has_ended() {
-                    // Unassigned, so that the host can be removed if it never returns.
-                    vm.assigned = None;
+                    // Unassigned, so that the host can be removed. But a restarted daemon may have started a
+                    // pinned VM again, before it learned of the end.
+                    vm.assigned = vm.assigned.filter(|_| may_run && self.now.level >= Level::ENDED_PINS);
                 } else if vm.wanted == Wanted::Running {
                     // A paused VM stays so, because it must not move.
                     let phase = if vm.phase == Phase::Paused { Phase::Paused } else { Phase::Lost };

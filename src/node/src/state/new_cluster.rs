@@ -122,6 +122,8 @@ impl Apply<'_> {
                 let is_here = vm.assigned.is_some_and(|(host, _)| host == node);
                 if vm.wanted == Wanted::Stopped && is_here && knows_pins {
                     vm.leave_host(now);
+                } else if vm.has_ended() && is_here {
+                    vm.assigned = None;
                 } else if vm.wanted == Wanted::Running && vm.phase != Phase::Paused && was_awaited {
                     vm.set_phase(Phase::Lost, loss_reason(vm, node), now);
                 }

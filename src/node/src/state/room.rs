@@ -1,6 +1,7 @@
 //! Making room: if no host can take a VM, VMs with a lower priority stop and wait in its place.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::apply::Apply;
 use super::{Host, State, Vm};
@@ -12,13 +13,19 @@ use crate::spec::{Phase, VmName, Wanted};
 const CHOICE_MAX: usize = 16;
 
 impl State {
+    /// The available hosts with a VM that stops for a restart, a roll-out or another VM.
+    pub(crate) fn hosts_making_room(&self) -> impl Iterator<Item = NodeId> {
+        let makes_room = |host: &Host| !host.lost && !host.making_room.is_empty();
+        self.hosts.iter().filter(move |(_, host)| makes_room(host)).map(|(node, _)| *node)
+    }
+
     /// The VMs that have to stop so that a host can take `vm`, all on one host. Empty if that does not
-    /// help, or if a host makes room already.
-    pub fn in_the_way_of(&self, vm: &Vm) -> Vec<VmPlacement> {
+    /// help, or if a host makes room already and is not `overdue`.
+    pub fn in_the_way_of(&self, vm: &Vm, overdue: &BTreeSet<NodeId>) -> Vec<VmPlacement> {
         let priority = vm.spec.scheduling.priority;
         let has_lower = self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority);
-        let makes_room = |host: &Host| !host.lost && !host.making_room.is_empty();
-        if !has_lower || self.awaits_hosts() || self.hosts.values().any(makes_room) {
+        let must_wait = || self.hosts_making_room().any(|node| !overdue.contains(&node));
+        if !has_lower || self.awaits_hosts() || must_wait() {
             return Vec::new();
         }
         let on = |(node, host): (&NodeId, &Host)| {
@@ -26,7 +33,7 @@ impl State {
             let highest = vms.iter().map(|vm| vm.spec.scheduling.priority).max();
             Some(((highest, vms.len(), *node), vms))
         };
-        let open = self.hosts.iter().filter(|(_, host)| host.is_open());
+        let open = self.hosts.iter().filter(|(_, host)| host.is_open() && host.making_room.is_empty());
         let best = open.filter_map(on).take(CHOICE_MAX).min_by_key(|(key, _)| *key);
         let Some(((.., to), vms)) = best else { return Vec::new() };
         vms.into_iter()

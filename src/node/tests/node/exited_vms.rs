@@ -7,10 +7,14 @@ use crate::state_fixture::{TestState, host};
 
 /// Two hosts, and a VM `job` that has exited on n1, at this feature level.
 fn with_exited_job(level: Level) -> TestState {
+    with_exited(spec(), level)
+}
+
+fn with_exited(spec: VmSpec, level: Level) -> TestState {
     let mut state = TestState::new(0);
     (1..=2).for_each(|node| drop(state.add_host(node, host().announcing(Level::NEWEST))));
     state.apply(Action::RaiseLevel { to: level });
-    state.run("job", VmSpec { restart: RestartPolicy::Never, ..spec() }, 1);
+    state.run("job", VmSpec { restart: RestartPolicy::Never, ..spec }, 1);
     report_exit(&mut state, Generation(2));
     state
 }
@@ -29,6 +33,28 @@ fn exited_vm_is_unassigned_when_its_host_is_lost() {
     assert_eq!(state.status("job"), (Phase::Exited, "the guest powered itself off"));
     assert_eq!(state.vm("job").assigned, None);
     assert_eq!(state.write(remove_host(1)), Ok(Generation(0)));
+}
+
+/// A restarted daemon may have started it again, and a pinned VM needs no lease.
+#[test]
+fn exited_pinned_vm_starts_elsewhere_only_after_its_host_is_declared_off() {
+    let on_lost_host = |level| {
+        let mut state = with_exited(VmSpec { failover: FailoverPolicy::Wait, ..spec() }, level);
+        state.mark_lost(1);
+        state
+    };
+    assert_eq!(on_lost_host(Level(6)).vm("job").assigned, None, "as on older replicas");
+
+    let mut state = on_lost_host(Level::ENDED_PINS);
+    assert_eq!(state.vm("job").phase, Phase::Exited);
+    state.start("job", 2);
+    assert_eq!(state.status("job"), (Phase::Lost, "waiting for n1"));
+
+    let mut state = on_lost_host(Level::ENDED_PINS);
+    state.write(Write::MarkHostLost { node: NodeId(1) }).unwrap();
+    assert_eq!((state.vm("job").phase, state.vm("job").assigned), (Phase::Exited, None));
+    state.start("job", 2);
+    assert_eq!(state.vm("job").assigned, Some((NodeId(2), Epoch(2))));
 }
 
 #[test]

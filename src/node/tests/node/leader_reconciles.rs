@@ -182,6 +182,23 @@ fn vms_that_fit_nowhere_do_not_keep_others_from_getting_room() {
 }
 
 #[test]
+fn vm_that_does_not_stop_holds_up_other_hosts_for_30_seconds() {
+    let mut setup = Setup::new(&[1, 2, 3], 6);
+    (1..=3).for_each(|id| setup.host(id).cordoned = true);
+    let mut whole = VmSpec { resources: setup.host(4).spec.capacity, ..spec() };
+    for id in 4..=6 {
+        setup.vm(&format!("batch-{id}"), whole.clone(), Some(id));
+    }
+    whole.scheduling.priority = 9;
+    setup.vm("web", whole, None).wanted = Wanted::Running;
+    let mut leader = setup.lead();
+    for (seconds, stopping) in [(29, 1), (4, 2), (25, 2), (8, 3)] {
+        leader.run_with_heartbeats(secs(seconds), &[2, 3, 4, 5, 6]);
+        assert_eq!(leader.state().vms.values().filter(|vm| vm.phase == Phase::Stopping).count(), stopping);
+    }
+}
+
+#[test]
 fn hosts_get_the_directory_with_their_next_lease_after_the_level_has_risen() {
     let mut setup = Setup::new(&[1, 2, 3], 4);
     (setup.level, setup.ack_max) = (Level(2), SNAPSHOT + 1);

@@ -86,15 +86,15 @@ fn as_few_vms_as_possible_stop_for_one_with_a_higher_priority() {
         state.run(vm, important(priority, vcpus), 1);
     }
     start_in_vain(&mut state, "new", important(3, 2));
-    let vms = state.in_the_way_of(state.vm("new"));
+    let vms = state.in_the_way_of(state.vm("new"), &[].into());
     assert_eq!(vms, [state.placement("lower", 1)], "it has the lowest priority, and is large enough");
     state.create("large", important(3, 4));
-    assert_eq!(state.in_the_way_of(state.vm("large")), [], "the others take too little");
+    assert_eq!(state.in_the_way_of(state.vm("large"), &[].into()), [], "the others take too little");
 
     state.apply(Action::MakeRoom { name: name("new"), vms });
     let (phase, wanted) = (state.vm("lower").phase, state.assignments(NodeId(1))[1].wanted);
     assert_eq!((phase, wanted), (Phase::Stopping, Wanted::Stopped));
-    assert_eq!(state.in_the_way_of(state.vm("new")), [], "one host makes room at a time");
+    assert_eq!(state.in_the_way_of(state.vm("new"), &[].into()), [], "one host makes room at a time");
     state.report_phase(1, "lower", Phase::Stopped);
     assert_eq!(placed(&state), [("new".into(), 1)], "the other one waits");
     place_all(&mut state);
@@ -109,7 +109,7 @@ fn host_that_makes_room_takes_no_vm_of_a_low_priority() {
         state.run(vm, important(0, 2), 1);
     }
     start_in_vain(&mut state, "new", important(1, 4));
-    let vms = state.in_the_way_of(state.vm("new"));
+    let vms = state.in_the_way_of(state.vm("new"), &[].into());
     assert_eq!(vms.len(), 2);
     state.apply(Action::MakeRoom { name: name("new"), vms });
     state.report_phase(1, "a", Phase::Stopped);
@@ -147,12 +147,12 @@ fn no_vm_makes_room_while_hosts_are_awaited() {
     let mut state = cluster(1);
     state.run("low", important(0, 4), 1);
     start_in_vain(&mut state, "new", important(1, 4));
-    assert_eq!(state.in_the_way_of(state.vm("new")), [state.placement("low", 1)]);
+    assert_eq!(state.in_the_way_of(state.vm("new"), &[].into()), [state.placement("low", 1)]);
     let mut awaited = Host::new(host().announcing(Level::NEWEST), Incarnation(0), state.revision);
     (awaited.lost, awaited.awaited) = (true, true);
     let restored = State::restore(state.inner.clone(), [(NodeId(2), awaited)], [], []);
     assert!(restored.awaits_hosts());
-    assert_eq!(restored.in_the_way_of(state.vm("new")), []);
+    assert_eq!(restored.in_the_way_of(state.vm("new"), &[].into()), []);
 }
 
 #[test]

@@ -84,6 +84,7 @@ impl Next {
             let phase = if vm.phase == Phase::Paused { Phase::Paused } else { Phase::Lost };
             match vm.wanted {
                 _ if host_of(&vm) != Some(node) => {}
+                _ if has_ended(&vm) && self.level >= Level(7) && is_pinned(&self.state, &vm) => {}
                 _ if has_ended(&vm) => vm.assigned = None,
                 Wanted::Running => self.show_loss(&mut vm, phase, node),
                 Wanted::Stopped => self.stop_without_host(&mut vm),
@@ -133,6 +134,7 @@ impl Next {
         for mut vm in self.vms_on(node).into_iter().filter(|_| was_awaited || has_pins) {
             match vm.wanted {
                 Wanted::Stopped if has_pins && host_of(&vm) == Some(node) => self.leave_host(&mut vm),
+                Wanted::Running if has_ended(&vm) => vm.assigned = None,
                 Wanted::Running if was_awaited && vm.phase != Phase::Paused => {
                     self.show_loss(&mut vm, Phase::Lost, node);
                 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::leases::{Leases, PendingHeartbeat};
+use super::stops::Stops;
 use super::survey::Survey;
 use crate::context::{Context, Requester};
 use crate::error::RequestError;
@@ -38,6 +39,7 @@ pub(crate) struct LeaderState {
     pub(crate) make_room_at: Time,
     /// The number of such looks.
     pub(crate) room_tries: usize,
+    pub(crate) stops: Stops,
 }
 
 /// A command in the log, and what happens when it is applied.
@@ -103,7 +105,8 @@ pub(crate) struct Confirmation {
 checkpointed! {
     message!(LeaderState {
         1 term, 2 leases, 3 reads, 4 proposals, 5 pending_tasks, 6 retries, 7 hosts_to_wake,
-        8 maintenance_due, 9 secrets_wait, 10 maintain_at, 11 survey, 12 make_room_at, 13 room_tries
+        8 maintenance_due, 9 secrets_wait, 10 maintain_at, 11 survey, 12 make_room_at, 13 room_tries,
+        14 stops
     });
     message!(Proposal { 1 index, 2 purpose });
     one_of!(Purpose { 1 Client(write), 2 Task(task) });
@@ -151,6 +154,7 @@ impl LeaderState {
             survey: Survey::default(),
             make_room_at: now,
             room_tries: 0,
+            stops: Stops::default(),
         }
     }
 

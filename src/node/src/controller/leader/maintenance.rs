@@ -7,6 +7,7 @@ use raft::eraftpb::ConfChangeType;
 
 use super::Leader;
 use super::leader_state::Task;
+use super::stops::Stops;
 use super::voters::{self, Candidate};
 use crate::command::{Action, VmPlacement};
 use crate::config::LeaseTimes;
@@ -72,7 +73,11 @@ impl Leader<'_> {
     }
 
     fn assign_vms(&mut self, ctx: &mut Context<'_>) {
-        if self.leader_state.pending_tasks.contains(&Task::AssignVms) || !self.state.has_unplaced() {
+        if !self.state.has_unplaced() {
+            self.leader_state.stops = Stops::default();
+            return;
+        }
+        if self.leader_state.pending_tasks.contains(&Task::AssignVms) {
             return;
         }
         let placements = self.state.place_unplaced(PLACEMENTS_MAX);
@@ -102,7 +107,8 @@ impl Leader<'_> {
         let tries = self.leader_state.room_tries;
         self.leader_state.room_tries += 1;
         let next = [first, others].into_iter().filter_map(|line| line.get(tries % line.len().max(1)));
-        let mut plans = next.map(|vm| (vm.name.clone(), self.state.in_the_way_of(vm)));
+        let overdue = self.leader_state.stops.overdue(self.state, now);
+        let mut plans = next.map(|vm| (vm.name.clone(), self.state.in_the_way_of(vm, overdue)));
         if let Some((name, vms)) = plans.find(|(_, vms)| !vms.is_empty()) {
             ctx.hit(Probe::RoomMade);
             self.propose_task(Task::AssignVms, Action::MakeRoom { name, vms }, ctx);

@@ -7,6 +7,7 @@
 //! | `leases` | the leases that this leader has granted, and when a host counts as lost |
 //! | `joins` | nodes that ask to become members |
 //! | `maintenance` | what the state calls for: lost hosts, VMs without a host, removed hosts, voters |
+//! | `stops` | the wait for VMs that stop, before others have to make room |
 //! | `survey` | the VMs that would find no other host if theirs died |
 //! | `voters` | which members should be voters, and the next step towards that |
 //! | `leader_state` | state that a node has only while it leads |
@@ -17,6 +18,7 @@ mod joins;
 mod leader_state;
 mod leases;
 mod maintenance;
+mod stops;
 mod survey;
 mod voters;
 

@@ -125,6 +125,7 @@ impl Simulation<'_, Cluster> {
                 }
             }
             Err(Fatal::Open(OpenError::BelowLevel { cluster, .. })) => {
+                host.own.disk.close();
                 self.hit(ClusterProbe::OpenedBelowLevel);
                 self.hosts[number].life += 1;
                 let own = self.hosts[number].own.level;

@@ -165,7 +165,9 @@ impl Join {
             .filter(|host| !known.contains(host))
             .collect();
         known.extend(more);
-        let next = || known.get(self.tries % known.len().max(1)).copied();
+        // If the list grows, the node's own turn may come again at once.
+        let mut turns = (self.tries..).take(known.len()).map(|turn| known[turn % known.len()]);
+        let next = || turns.find(|node| *node != me || self.asked != Some(me));
         // The only member of a cluster sends the request to itself.
         let Some(to) = leader.or_else(next).or((ctx.me.identity.cluster != ClusterId(0)).then_some(me))
         else {

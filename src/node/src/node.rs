@@ -379,6 +379,10 @@ impl Node {
             return self.join.answered(cluster, from, body, ctx);
         }
         let body = self.refusal_in_redirect(from, &body).unwrap_or(body);
+        // A faulty member could name more members, and refuse this one in their names.
+        if matches!(body, Body::Refused { .. }) && self.is_unconfirmed(from) {
+            return;
+        }
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         match body {
             Body::Raft(message) => self.controller.raft_message(from, *message, ctx),
@@ -406,8 +410,6 @@ impl Node {
             // A cluster removes neither its leader nor its only voter.
             Body::Refused { .. } if self.controller.is_leader() || self.controller.voters() == [ctx.id()] => {
             }
-            // A faulty member could name more members, and refuse this one in their names.
-            Body::Refused { .. } if self.agent.is_unconfirmed(from) => {}
             body @ (Body::Joined { .. } | Body::Refused { .. }) => {
                 if let Body::Joined { members } = &body {
                     self.agent.merge_members(peer, members.clone(), ctx);

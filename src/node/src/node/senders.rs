@@ -75,13 +75,21 @@ impl Node {
 
     /// Whether the replicated state or the member directory has a node.
     pub(super) fn lists(&self, node: NodeId) -> bool {
-        let is_replicated = || {
-            self.controller.state().is_some_and(|state| state.member(node).is_some())
-                || self.controller.membership().contains(node)
-        };
         node == self.id()
-            || (is_replicated() && !self.is_served_as_worker() && !self.is_replica_outdated())
+            || self.replica_lists(node)
             || self.agent.members().iter().any(|member| member.node == node)
+    }
+
+    /// Whether the replica has a node, and no newer directory is known.
+    fn replica_lists(&self, node: NodeId) -> bool {
+        let is_replicated = self.controller.state().is_some_and(|state| state.member(node).is_some())
+            || self.controller.membership().contains(node);
+        is_replicated && !self.is_served_as_worker() && !self.is_replica_outdated()
+    }
+
+    /// Whether only other members have named a node, and no leader.
+    pub(super) fn is_unconfirmed(&self, node: NodeId) -> bool {
+        self.agent.is_unconfirmed(node) && !self.replica_lists(node)
     }
 
     /// Whether a leader serves the agent, and none updates the replica. A former voter keeps its replica for ever, with

@@ -53,8 +53,8 @@ impl SimNetwork {
         if self.book.is_connected(peer, &address) {
             return;
         }
-        let before = self.place_of(peer.node);
         self.book.disconnected(peer);
+        let before = self.place_of(peer.node);
         self.book.connected(peer, address);
         self.connections.insert(peer, at);
         let Some((incarnation, listed)) = self.listed.get(&peer.node) else { return };

@@ -38,7 +38,7 @@ pub(super) struct FaultyMembers {
     senders: BTreeSet<NodeId>,
     /// The numbers of the damaged messages.
     sent: BTreeSet<u64>,
-    /// For each host: the sender of the false refusals since a leader last welcomed it.
+    /// For each host: the cause of the false refusals since a leader last welcomed it.
     refused_by: BTreeMap<usize, usize>,
 }
 
@@ -75,6 +75,8 @@ impl FaultyMembers {
             Body::Refused { .. } if self.sent(id) => {
                 return *self.refused_by.entry(to).or_insert(from) == from;
             }
+            // The leader may refuse it.
+            Body::Join(_) if self.sent(id) => return *self.refused_by.entry(from).or_insert(from) == from,
             Body::Joined { .. } if !self.sent(id) => drop(self.refused_by.remove(&to)),
             _ => {}
         }

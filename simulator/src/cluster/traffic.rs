@@ -13,6 +13,7 @@ use blixard_node::spec::VmName;
 use blixard_node::state::Vm;
 use blixard_node::time::Duration;
 
+use super::host::Presence;
 use super::{Cluster, ClusterEvent, trace_values};
 use crate::backends::hypervisor::{Fact, Order, Parcel};
 use crate::backends::network::{Place, Sent};
@@ -48,7 +49,8 @@ impl Simulation<'_, Cluster> {
             let listens =
                 |place: &Place| self.hosts.get(place.host).is_some_and(|host| host.own.place == *place);
             let host = place.filter(listens).map(|place| place.host);
-            if let (Some(place), None, Some(process)) = (place, host, &mut self.hosts[number].process) {
+            let in_use = host.filter(|host| self.hosts[*host].own.presence != Presence::Spare);
+            if let (Some(place), None, Some(process)) = (place, in_use, &mut self.hosts[number].process) {
                 process.network().gone(place);
             }
             self.send(number, to, host, message);

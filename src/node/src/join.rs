@@ -38,6 +38,8 @@ pub(crate) struct Join {
     refused_by: Option<NodeId>,
     /// That refusal named a feature level. It says nothing about a removal.
     is_for_level: bool,
+    /// The member whose refusal was dropped, because another one knew no leader.
+    refused_earlier: Option<NodeId>,
     /// The member that has not answered the last request yet.
     asked: Option<NodeId>,
     /// The node knows no other member than the one that it asked last.
@@ -61,7 +63,8 @@ pub(crate) struct Join {
 checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
-        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 is_for_level
+        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 is_for_level,
+        17 refused_earlier
     });
 }
 
@@ -85,6 +88,7 @@ impl Join {
             doubted: false,
             refused_by: None,
             is_for_level: false,
+            refused_earlier: None,
             asked: None,
             knows_one: false,
             begins,
@@ -248,7 +252,7 @@ impl Join {
                 }
                 if leader.is_none() && from != ctx.id() {
                     // Nobody can welcome the node now.
-                    self.refused_by = None;
+                    self.refused_earlier = self.refused_by.take().or(self.refused_earlier);
                 }
                 self.leader = leader.filter(|leader| *leader != from && self.redirects < REDIRECTS_MAX);
                 if self.leader.is_some() {
@@ -258,6 +262,7 @@ impl Join {
             }
             Body::Joined { .. } if cluster != ClusterId(0) => {
                 (self.doubted, self.refused_by, self.asked) = (false, None, None);
+                self.refused_earlier = None;
                 if std::mem::replace(&mut self.done, true) {
                     return;
                 }
@@ -310,6 +315,8 @@ impl Join {
         let before = self.refused_by.replace(from);
         self.is_for_level = is_for_level;
         if before.is_none() {
+            // Asked next, because another removed host never knows a leader, and may answer often.
+            self.leader = self.refused_earlier.take().filter(|earlier| *earlier != from).or(self.leader);
             self.retry_at = ctx.now.boot;
         }
         self.knows_one || agrees && before.is_some_and(|before| before != from)

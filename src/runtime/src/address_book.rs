@@ -4,7 +4,8 @@
 //! node that asks to join gets an answer. But operators choose node IDs, and a new node may be
 //! started with the ID of a member. Therefore a connection changes a member's address only if its
 //! incarnation and its key are those in the member directory. A redirect names members without their
-//! incarnations. Then the key alone counts.
+//! incarnations. Then the key alone counts, but only while the connection is open: a copy of the host has
+//! that key too.
 
 use std::collections::BTreeMap;
 
@@ -128,6 +129,9 @@ impl<A: Clone + PartialEq> AddressBook<A> {
         if let Some(known) = self.connected.get_mut(&peer) {
             known.connections -= 1;
             if known.connections == 0 {
+                if let Some(member) = self.members.get_mut(&peer.node).filter(|it| it.incarnation.is_none()) {
+                    member.moved.take_if(|moved| *moved == known.address);
+                }
                 self.connected.remove(&peer);
             }
         }
@@ -270,6 +274,16 @@ mod tests {
         assert!(book.connected(peer(2, 7), with_key("newer:1", 1)));
         assert!(book.connected(peer(2, 7), with_key("evil:1", 9)));
         assert_eq!(address(&book, N2), Some("newer:1"));
+    }
+
+    #[test]
+    fn node_with_the_key_of_a_member_takes_its_address_only_while_it_is_connected() {
+        let with_key = |at| Address { at, key: Some(Key([1; 32])) };
+        let mut book = AddressBook::default();
+        book.list([(N2, None, with_key("real:1"))]);
+        assert!(book.connected(peer(2, 6), with_key("copy:1")));
+        book.disconnected(peer(2, 6));
+        assert_eq!(address(&book, N2), Some("real:1"));
     }
 
     #[test]

@@ -398,6 +398,20 @@ fn own_answer_does_not_cancel_a_refusal() {
     assert_eq!(agent.events, [below_level()]);
 }
 
+/// Host 2 was removed too, so it never learns of a leader.
+#[test]
+fn removal_is_confirmed_although_another_host_knows_no_leader() {
+    let before = TestAgent::with_members(&[1, 2, 3, HOST.0]);
+    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
+    for _ in 0..10 {
+        agent.run(SECOND).deliver(2, not_leader(None, &[]));
+        for member in [1, 3, 1] {
+            agent.deliver(member, refused(None));
+        }
+    }
+    assert!(agent.disk.agent.must_end_runs, "{:?}", agent.join_targets());
+}
+
 #[test]
 fn new_node_joins_only_the_configured_cluster() {
     for (configured, joined) in [(OTHER_CLUSTER, NO_CLUSTER), (CLUSTER, CLUSTER)] {

@@ -39,7 +39,8 @@ pub(crate) struct LeaderState {
     pub(crate) make_room_at: Time,
     /// The number of such looks.
     pub(crate) room_tries: usize,
-    pub(crate) stops: Stops,
+    /// None while no VM waits for room.
+    pub(crate) stops: Option<Stops>,
 }
 
 /// A command in the log, and what happens when it is applied.
@@ -154,7 +155,7 @@ impl LeaderState {
             survey: Survey::default(),
             make_room_at: now,
             room_tries: 0,
-            stops: Stops::default(),
+            stops: None,
         }
     }
 

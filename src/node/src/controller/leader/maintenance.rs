@@ -7,7 +7,6 @@ use raft::eraftpb::ConfChangeType;
 
 use super::Leader;
 use super::leader_state::Task;
-use super::stops::Stops;
 use super::voters::{self, Candidate};
 use crate::command::{Action, VmPlacement};
 use crate::config::LeaseTimes;
@@ -74,7 +73,7 @@ impl Leader<'_> {
 
     fn assign_vms(&mut self, ctx: &mut Context<'_>) {
         if !self.state.has_unplaced() {
-            self.leader_state.stops = Stops::default();
+            self.leader_state.stops = None;
             return;
         }
         if self.leader_state.pending_tasks.contains(&Task::AssignVms) {
@@ -107,7 +106,7 @@ impl Leader<'_> {
         let tries = self.leader_state.room_tries;
         self.leader_state.room_tries += 1;
         let next = [first, others].into_iter().filter_map(|line| line.get(tries % line.len().max(1)));
-        let overdue = self.leader_state.stops.overdue(self.state, now);
+        let overdue = self.leader_state.stops.get_or_insert_default().overdue(self.state, now);
         let mut plans = next.map(|vm| (vm.name.clone(), self.state.in_the_way_of(vm, overdue)));
         if let Some((name, vms)) = plans.find(|(_, vms)| !vms.is_empty()) {
             ctx.hit(Probe::RoomMade);

@@ -50,7 +50,7 @@ pub(crate) struct Join {
     repeat_after: Duration,
     /// The next `repeat_after`, if the last repetition is answered.
     repeat_later: Duration,
-    /// The leader, as the last answer named it.
+    /// The member to ask next: the leader that the last answer named, or a member that has refused earlier.
     leader: Option<NodeId>,
     /// The number of requests without a hint so far. The next one goes to the next known member.
     tries: usize,
@@ -315,7 +315,7 @@ impl Join {
         let before = self.refused_by.replace(from);
         self.is_for_level = is_for_level;
         if before.is_none() {
-            // Asked next, because another removed host never knows a leader, and may answer often.
+            // The node asks that member again at once, before an answer without a leader drops this refusal too.
             self.leader = self.refused_earlier.take().filter(|earlier| *earlier != from).or(self.leader);
             self.retry_at = ctx.now.boot;
         }

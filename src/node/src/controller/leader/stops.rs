@@ -6,14 +6,14 @@ use crate::ids::NodeId;
 use crate::state::State;
 use crate::time::{Duration, Time};
 
-/// Three times the time that a guest has to shut down.
+/// Three times the grace period of a stop.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The leader's wait. It has a limit, so that a VM that cannot be killed holds up only its own host.
 #[derive(Debug, Default)]
 pub(crate) struct Stops {
     since: Option<Time>,
-    /// The hosts that have made room ever since a wait ended.
+    /// The hosts whose VMs were still stopping when the wait timed out.
     overdue: BTreeSet<NodeId>,
 }
 

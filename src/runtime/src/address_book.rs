@@ -87,8 +87,15 @@ impl<A: Clone + PartialEq> AddressBook<A> {
         for (node, incarnation, listed) in members {
             let known = before.remove(&node).filter(|known| known.listed == listed);
             let moved = known.and_then(|known| known.moved);
+            let moved = moved.filter(|moved| !self.belongs_to_copy(node, incarnation, moved));
             self.members.insert(node, Entry { incarnation, listed, moved });
         }
+    }
+
+    /// Whether a connected node with the ID of a member, but with another incarnation, has announced `address`.
+    fn belongs_to_copy(&self, node: NodeId, incarnation: Option<Incarnation>, address: &Address<A>) -> bool {
+        incarnation
+            .is_some_and(|own| self.claims(node).any(|(peer, it)| peer.incarnation != own && it == address))
     }
 
     /// Handles a new connection from a node that announces `address`. False if the node is not the
@@ -284,6 +291,19 @@ mod tests {
         assert!(book.connected(peer(2, 6), with_key("copy:1")));
         book.disconnected(peer(2, 6));
         assert_eq!(address(&book, N2), Some("real:1"));
+    }
+
+    #[test]
+    fn node_with_the_key_of_a_member_loses_its_address_when_the_incarnation_is_known() {
+        let with_key = |at| Address { at, key: Some(Key([1; 32])) };
+        for (incarnation, expected) in [(6, "listed:1"), (7, "announced:1")] {
+            let mut book = AddressBook::default();
+            book.list([(N2, None, with_key("listed:1"))]);
+            assert!(book.connected(peer(2, incarnation), with_key("announced:1")));
+            book.list([(N2, Some(Incarnation(7)), with_key("listed:1"))]);
+            book.disconnected(peer(2, incarnation));
+            assert_eq!(address(&book, N2), Some(expected));
+        }
     }
 
     #[test]

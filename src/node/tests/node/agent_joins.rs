@@ -487,3 +487,35 @@ fn refusal_for_a_level_does_not_count_towards_a_removal() {
         assert_eq!(agent.events, [], "{level}");
     }
 }
+
+#[test]
+fn refusal_of_the_only_member_in_the_directory_does_not_count_if_the_replica_has_more() {
+    let mut disk = disk_of_voter(20);
+    disk.agent.members = members(&[1]);
+    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
+    agent.run(INSTANT).deliver(1, refused(Some(Level(9)))).run(INSTANT);
+    assert!(!agent.events.contains(&below_level()), "{:?}", agent.events);
+    assert_eq!(agent.join_targets(), [1, 2]);
+}
+
+#[test]
+fn refusal_of_a_member_in_the_replica_counts_although_a_redirect_has_named_it() {
+    let mut agent = redirected_voter(20, members(&[1]), 2);
+    agent.run(INSTANT).deliver(2, refused(Some(Level(9))));
+    assert_eq!(agent.run(secs(2) + INSTANT).join_targets().last(), Some(&1));
+    agent.deliver(1, refused(Some(Level(9))));
+    assert!(agent.events.contains(&below_level()), "{:?}", agent.events);
+}
+
+#[test]
+fn member_does_not_ask_itself_twice_in_a_row_while_its_directory_grows() {
+    let disk = TestAgent::with_members(&[1, HOST.0]).disk;
+    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
+    agent.run(INSTANT);
+    for _ in 0..3 {
+        agent.deliver(1, not_leader(Some(HOST), &[]));
+    }
+    assert_eq!(agent.join_targets(), [1, 1], "every second request went to itself");
+    agent.deliver(1, not_leader(None, &[2])).run(SECOND);
+    assert_eq!(agent.join_targets(), [1, 1, 2]);
+}

@@ -1,5 +1,7 @@
 //! How a host finds the leader, and when it has a lease.
 
+use blixard_node::secrets::{Sealed, Secrets};
+
 use crate::agent_fixture::{
     AT_ONCE, INSTANT, TTL, TestAgent, prepared, run, running, to_run, to_stop, uncertain,
 };
@@ -404,4 +406,28 @@ fn agent_tries_another_member_first_when_its_leader_is_silent() {
     let mut agent = TestAgent::with_lease();
     agent.leader = None;
     agent.run(secs(4)).expect_heartbeat_to(2);
+}
+
+/// The next leader may have the key that opens them.
+#[test]
+fn host_asks_for_its_assignments_again_while_their_secrets_are_sealed() {
+    let sealed = Secrets::Sealed { names: vec!["token".into()], key: 1, sealed: Sealed(vec![0; 72]) };
+    for (secrets, asks) in [(sealed, true), (Secrets::default(), false)] {
+        let mut agent = TestAgent::with_lease();
+        agent.assign(vec![Assignment { spec: Some(Arc::new(VmSpec { secrets, ..spec() })), ..to_run(1, 1) }]);
+        agent.heartbeats.clear();
+        let revision = agent.run(TTL * 2).revision();
+        assert_eq!(agent.heartbeats.iter().any(|(.., sent)| sent.assignments_revision < revision), asks);
+    }
+}
+
+/// Its reports depend on the level.
+#[test]
+fn host_reports_at_once_after_the_feature_level_has_risen() {
+    let mut agent = TestAgent::open();
+    (agent.leader, agent.level) = (Some(NodeId(1)), Level(Level::NEWEST.0 - 1));
+    agent.set_running([]).run(secs(3)).heartbeats.clear();
+    agent.level = Level::NEWEST;
+    agent.deliver(1, Body::WakeUp).run(AT_ONCE * 3);
+    assert_eq!(agent.heartbeats.len(), 2);
 }

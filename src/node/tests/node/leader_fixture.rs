@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use blixard_node::codec;
 use blixard_node::command::Command;
+use blixard_node::secrets::Keyring;
 use blixard_node::state::Host;
 use blixard_node::stored::{EntryKind, HardState, Snapshot};
 use raft::eraftpb::{self, MessageType};
@@ -45,6 +46,7 @@ pub(crate) struct Setup {
     pub(crate) removed: Vec<NodeId>,
     pub(crate) vms: Vec<Vm>,
     pub(crate) level: Level,
+    pub(crate) keyring: Keyring,
     pub(crate) settings: Settings,
     /// Commands in the log after the snapshot.
     pub(crate) log: Vec<Action>,
@@ -65,6 +67,7 @@ impl Setup {
             removed: Vec::new(),
             vms: Vec::new(),
             level: Level::NEWEST,
+            keyring: Keyring::default(),
             settings: Settings { voters_max: voters.len() as u64, ..Settings::default() },
             log: Vec::new(),
             requests_max: None,
@@ -94,7 +97,7 @@ impl Setup {
 
     fn stored(self) -> Stored {
         let mut state = State::new(CLUSTER, self.settings, Revision(SNAPSHOT));
-        state.level = self.level;
+        (state.level, state.keyring) = (self.level, self.keyring);
         let hosts = self.hosts.into_iter().map(|(id, host)| (NodeId(id), host));
         let state = State::restore(state, hosts, self.removed, self.vms);
         state.check();

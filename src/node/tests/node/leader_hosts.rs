@@ -291,3 +291,70 @@ fn new_leader_does_not_overwrite_an_announcement_in_its_log() {
     leader.run(SECOND);
     assert_eq!(leader.state().hosts[&NodeId(2)].spec.address, "moved:1");
 }
+
+#[test]
+fn new_leader_does_not_refuse_a_member_that_only_its_log_has() {
+    let mut setup = Setup::new(&[1, 2, 3], 3);
+    setup.log = vec![Action::AddHost { node: NodeId(4), incarnation: Incarnation(4), host: offer(4) }];
+    setup.ack_max = SNAPSHOT;
+    let mut leader = setup.elect();
+    let without_invite = || match join(4, offer(4)) {
+        Input::Deliver(message, shown) => Input::Deliver(message, Credentials { invited_by: None, ..shown }),
+        other => panic!("{other:?}"),
+    };
+    leader.turn(without_invite());
+    leader.resume_commits();
+    leader.turn(without_invite());
+    assert_eq!(leader.messages_to(4), ["joined"]);
+}
+
+#[test]
+fn second_entry_that_marks_a_host_available_does_not_delay_its_loss() {
+    let mut setup = with_lost_host();
+    setup.log = vec![Action::MarkHostAvailable { node: NodeId(4) }];
+    setup.ack_max = SNAPSHOT;
+    let mut leader = setup.elect();
+    let first_entry = leader.last_index();
+    leader.receive_heartbeat(4);
+    leader.receive_heartbeat(4);
+    assert_eq!(leader.proposals(), ["mark n4 available"]);
+    leader.ack_up_to(first_entry);
+    leader.run_with_heartbeats(secs(3), &[2, 3]);
+    leader.resume_commits();
+    assert!(!is_lost(&leader, 4));
+    leader.run_with_heartbeats(HOST_TIMEOUT - secs(3), &[2, 3]);
+    assert!(is_lost(&leader, 4));
+}
+
+#[test]
+fn host_whose_removal_had_no_effect_is_still_marked_lost() {
+    let mut setup = Setup::new(&[1, 2, 3], 4);
+    setup.host(4).leaving = true;
+    setup.vm("web", spec(), None).hosts.insert(NodeId(4));
+    setup.ack_max = SNAPSHOT;
+    let mut leader = setup.elect();
+    let first_entry = leader.last_index();
+    // The host has to remove the data of this VM first.
+    leader.write(delete("web", false));
+    leader.ack_up_to(first_entry);
+    assert_eq!(leader.proposals(), ["client", "remove n4"]);
+    leader.resume_commits();
+    leader.run_with_heartbeats(HOST_TIMEOUT, &[2, 3]);
+    assert_eq!(leader.proposed("mark n4 lost"), 1);
+}
+
+#[test]
+fn report_of_a_receiver_counts_only_for_the_newest_generation() {
+    for (generation, proposals) in [(1, 0), (2, 1)] {
+        let mut setup = Setup::new(&[1], 3);
+        let vm = setup.vm("web", spec(), Some(2));
+        (vm.generation, vm.epoch, vm.receiver) = (Generation(2), Epoch(2), Some((NodeId(3), Epoch(2))));
+        vm.hosts.insert(NodeId(3));
+        let run = Run { vm: vm.id, epoch: vm.epoch };
+        let mut leader = setup.lead();
+        let reports = vec![VmReport { run, ..report(generation, Phase::Running) }];
+        let heartbeat = Heartbeat { reports, ..leader.next_heartbeat(3) };
+        leader.turn(message_from(3, Body::Heartbeat(heartbeat)));
+        assert_eq!(leader.proposed("report of n3"), proposals);
+    }
+}

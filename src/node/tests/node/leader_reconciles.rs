@@ -1,7 +1,8 @@
 //! Work of the leader without a request: placing VMs, removing hosts and changing voters.
 
-use blixard_node::secrets::{Secret, Secrets};
+use blixard_node::secrets::{KeyCopy, Keyring, Reader, Sealed, Secret, Secrets};
 
+use crate::cluster::key_of;
 use crate::leader_fixture::{SNAPSHOT, Setup, TestLeader, offer};
 use crate::prelude::*;
 
@@ -210,4 +211,28 @@ fn hosts_get_the_directory_with_their_next_lease_after_the_level_has_risen() {
     assert!(gets_directory(&mut leader) && !gets_directory(&mut leader));
     leader.resume_commits();
     assert!(gets_directory(&mut leader));
+}
+
+#[test]
+fn leader_without_the_key_for_secrets_lets_a_voter_with_it_lead() {
+    let reader = Reader { node: NodeId(3), key: key_of(3) };
+    let copies = vec![KeyCopy { reader, by: reader.key, sealed: Sealed(vec![0; 72]) }];
+    let mut setup = Setup::new(&[1, 2, 3], 3);
+    setup.keyring = Keyring { newest: 1, copies, ..Keyring::default() };
+    assert_eq!(setup.lead().transfer_targets.first(), Some(&NodeId(3)));
+}
+
+/// No member counts as reachable just after a quorum check, so maintenance must not always run then.
+#[test]
+fn learners_are_promoted_although_maintenance_began_with_a_quorum_check() {
+    for election_ticks in 8..=20 {
+        let mut setup = Setup::new(&[1], 3);
+        setup.raft = Some(RaftConfig { election_ticks, heartbeat_ticks: 2, ..RaftConfig::default() });
+        (setup.membership.learners, setup.settings.voters_max) = (nodes(&[2, 3]), 3);
+        setup.silent = [2, 3].into();
+        let mut leader = setup.lead();
+        leader.silent.clear();
+        leader.run_with_heartbeats(secs(5), &[2, 3]);
+        assert_eq!(leader.node.membership().voters, nodes(&[1, 2, 3]), "{election_ticks} ticks");
+    }
 }

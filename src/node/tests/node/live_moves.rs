@@ -3,7 +3,7 @@
 use blixard_node::space::{KeptVolumes, VolumeList};
 use blixard_node::state::Applied;
 
-use crate::agent_fixture::{TestAgent, at_generation, run, running, to_run, uncertain};
+use crate::agent_fixture::{TTL, TestAgent, at_generation, prepared, run, running, to_run, uncertain};
 use crate::cluster::Cluster;
 use crate::kept_volumes::three_hosts;
 use crate::prelude::*;
@@ -225,4 +225,17 @@ fn running_vm_moves_through_the_whole_cluster() {
     cluster.run_until(|cluster| cluster.vm("web").unwrap().assigned == Some((NodeId(to), Epoch(2))));
     cluster.run(secs(2));
     assert_eq!(cluster.running(), [(to, Run { vm: cluster.vm("web").unwrap().id, epoch: Epoch(2) })]);
+}
+
+/// Its supervisor may not have frozen it yet.
+#[test]
+fn received_vm_does_not_continue_if_the_lease_ends_first() {
+    for (delay, requests) in [(Duration::ZERO, vec!["resume 1/1"]), (TTL, vec![])] {
+        let mut agent = TestAgent::with_lease();
+        agent.assign(vec![Assignment { receives: true, ..to_run(1, 1) }]).complete(prepared());
+        agent.assign(vec![to_run(1, 1)]).new_requests();
+        (agent.leader, agent.running) = (None, None);
+        agent.now = agent.now + delay;
+        assert_eq!(agent.complete(Ok(Done::Received)).new_requests(), requests);
+    }
 }

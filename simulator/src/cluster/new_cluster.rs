@@ -109,7 +109,9 @@ impl Simulation<'_, Cluster> {
 
     /// The operator moves a host to the new cluster.
     pub(super) fn move_host(&mut self, host: usize) {
-        if !self.system.left_behind.remove(&host) || self.has_moved(host) {
+        let new = self.system.cluster_id;
+        // A host that had not joined the old cluster can join the new one by itself.
+        if !self.system.left_behind.remove(&host) || self.cluster_on_disk(host) == Some(new) {
             return;
         }
         if self.hosts[host].is_up() {
@@ -118,18 +120,17 @@ impl Simulation<'_, Cluster> {
         let seed = self.hosts[host].node_rng.u64();
         let (cluster, incarnation) = (ClusterId(0), Incarnation(0));
         let own = Identity { cluster, node: self.hosts[host].node, incarnation };
-        if self.replace_store(host, Ok(without_cluster(own, seed))) {
+        // The daemon replaces only the store of a member of another cluster.
+        let keeps_store =
+            self.cluster_on_disk(host).is_some_and(|stored| [ClusterId(0), new].contains(&stored));
+        if keeps_store || self.replace_store(host, Ok(without_cluster(own, seed))) {
             self.refresh_askable();
             self.start_after(host, Duration::from_millis(1));
         }
     }
 
-    /// Whether the host has joined the new cluster by itself. It can do that if it had not joined the old
-    /// one before.
-    fn has_moved(&self, host: usize) -> bool {
-        let stored = self.hosts[host].own.disk.clone().load();
-        let identity = stored.ok().and_then(|stored| stored.identity);
-        identity.is_some_and(|identity| identity.cluster == self.system.cluster_id)
+    fn cluster_on_disk(&self, host: usize) -> Option<ClusterId> {
+        Some(self.hosts[host].own.disk.clone().load().ok()?.identity?.cluster)
     }
 
     /// Moves all hosts that still belong to the old cluster.

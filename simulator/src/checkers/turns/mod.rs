@@ -25,6 +25,7 @@ mod restarts;
 mod service;
 mod shutdown;
 mod status;
+mod stops;
 mod transfers;
 mod votes;
 mod work;
@@ -86,7 +87,7 @@ pub(crate) struct TurnRules {
     config: NodeConfig,
     rules: [Box<dyn Rule>; 10],
     /// Rules for small steps. A violation often has a greater cause or effect, which explains it better.
-    fine_rules: [Box<dyn Rule>; 13],
+    fine_rules: [Box<dyn Rule>; 14],
     lives: lives::Lives,
     /// The term in which the node led after its last turn.
     led: Option<u64>,
@@ -121,6 +122,7 @@ impl TurnRules {
             Box::<quorum::Quorum>::default(),
             Box::<refusals::Refusals>::default(),
             Box::<service::Service>::default(),
+            Box::<stops::Stops>::default(),
             Box::<transfers::Transfers>::default(),
             Box::new(votes::Votes::new(now)),
         ];

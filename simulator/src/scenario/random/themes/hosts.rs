@@ -198,6 +198,22 @@ pub(super) fn scarce_room(scenario: &mut Scenario, rng: &mut Rng) {
     repeat(scenario, FaultKind::Isolate, every, down, Among::Any);
 }
 
+/// Important VMs that wait for room, and hypervisors that fail to end the others, often for a minute.
+pub(super) fn hanging_stops(scenario: &mut Scenario, rng: &mut Rng) {
+    clear_others(scenario, rng);
+    scenario.run.duration = Duration::from_secs(180);
+    let cluster = &mut scenario.cluster;
+    (cluster.voters, cluster.workers) = (if rng.ratio(1, 2) { 1 } else { 3 }, rng.between(1, 3));
+    (cluster.host_vcpus, cluster.old_hosts) = (1, 0);
+    fast_vms(scenario);
+    reliable_network(scenario, Spread::micros(200, 5_000));
+    busy_vms(scenario, rng.between(8, 14));
+    let work = &mut scenario.workload;
+    (work.operations_per_second, work.stop) = (1, 0);
+    work.priorities = Chance { numerator: 3, denominator: 4 };
+    scenario.buggify.hypervisor_request_fails = Chance { numerator: 19, denominator: 20 };
+}
+
 /// Guests that fill the disks of their hosts, and hosts that are lost with them.
 pub(super) fn filled_disks(scenario: &mut Scenario, rng: &mut Rng) {
     clear_others(scenario, rng);

@@ -81,6 +81,7 @@ pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
         60..85 => features::many_features(scenario, rng),
         85 => features::large_state(scenario, rng),
         86..93 => features::deployments(scenario, rng),
+        93 => hosts::hanging_stops(scenario, rng),
         _ => {}
     }
     if scenario.run.downtime_max == Duration::ZERO && rng.ratio(1, 4) {

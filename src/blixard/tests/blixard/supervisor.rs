@@ -482,8 +482,16 @@ fn run_hidden_process(host: &mut Host) -> Option<PathBuf> {
         eprintln!("skipped: {}", check.found);
         return None;
     };
-    eventually("supervisor, VM and the hidden process are in the cgroup", || members(&cgroup).len() == 3);
+    eventually("supervisor, VM and the hidden process are in the cgroup", || {
+        let all = members(&cgroup);
+        all.len() == 3 && all.iter().any(is_hidden)
+    });
     Some(cgroup)
+}
+
+/// Whether this is the hidden process after its last `exec`. During one, its command line is empty.
+fn is_hidden(pid: &i32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line == "/bin/sleep\x00997\0")
 }
 
 fn members(cgroup: &Path) -> Vec<i32> {
@@ -508,10 +516,10 @@ fn hidden_process_of_a_killed_supervisor_ends_when_the_daemon_returns() {
     let cmdline = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let all = members(&cgroup);
     let supervisor = *all.iter().find(|pid| cmdline(pid).contains("supervise")).unwrap();
-    let hidden = *all.iter().find(|pid| cmdline(pid).contains("997")).unwrap();
+    let hidden = *all.iter().find(|pid| is_hidden(pid)).unwrap();
     signal(supervisor, Signal::KILL);
     eventually("the kernel kills the first process", || host.living().is_empty());
-    assert!(cmdline(&hidden).contains("997"), "otherwise, this tests nothing");
+    assert!(is_hidden(&hidden), "otherwise, this tests nothing");
     host.reopen();
     host.expect_exit(Exit::Crashed, "supervisor was killed");
     assert_eq!(cmdline(&hidden), "");

@@ -46,7 +46,8 @@ impl Play<'_> {
             let is_held =
                 known.runs_on && known.is_sure() && known.pause == Some(Cause::Space) && known.is_alone();
             let has_room = is_held && vm.is(RunState::Paused) && self.host.room == Some(Room::Plenty);
-            return has_room.then_some(("keeps a pinned VM paused", Time(0), SOON));
+            let may_continue = known.told.as_ref().is_some_and(|told| !told.paused);
+            return (has_room && may_continue).then_some(("keeps a pinned VM paused", Time(0), SOON));
         }
         let Some(guest) = &vm.guest else { return self.duty_without_guest(vm) };
         let deadline = known.assigned().filter(|_| vm.is_in_place()).and_then(|told| self.deadline(told));

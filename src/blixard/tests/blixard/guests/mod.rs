@@ -324,6 +324,8 @@ impl Running {
             ended = self.child.try_wait().unwrap();
             ended.is_some()
         });
+        // Each reader drops its reference at the end of its pipe.
+        eventually("all output is read", || [&self.out, &self.err].map(Arc::strong_count) == [1, 1]);
         ended.unwrap().code()
     }
 }

@@ -2,37 +2,32 @@
 
 mod checkpoint;
 mod directory;
+mod messages;
+mod requests;
 mod senders;
 
 use std::sync::Arc;
 
-use crate::access::Caller;
 use crate::agent::Agent;
-use crate::command::HostSpec;
 use crate::config::NodeConfig;
-use crate::context::{Context, Me, ReplyTo, Requester};
+use crate::context::{Context, Me};
 use crate::controller::{ConsensusView, Controller, OpenFailure};
 use crate::effects::{Effects, Event};
-use crate::error::RequestError;
 use crate::figures::Figures;
 use crate::forwards::Forwards;
 use crate::hypervisor::Guest;
-use crate::ids::{ClusterId, Incarnation, NodeId, Revision, Ticket};
+use crate::ids::{ClusterId, Incarnation, NodeId, Revision};
 use crate::input::Input;
 use crate::join::Join;
-use crate::key::{Credentials, NO_INVITE};
+use crate::key::Credentials;
 use crate::level::Level;
-use crate::member::Peer;
-use crate::message::{Body, Message};
 use crate::notes::Note;
 use crate::open::OpenError;
 use crate::probes::{Probe, Probes};
-use crate::request::{Consistency, Request};
 use crate::rng::Rng;
 use crate::state::State;
 use crate::stored::{Identity, Membership, Stored};
 use crate::time::{Duration, Now, Time};
-use senders::refuse_wrong_incarnation;
 
 /// How long a node that shuts down tries to transfer leadership.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(3);
@@ -40,11 +35,6 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(3);
 const LATE: Duration = Duration::from_secs(1);
 /// How many times in one turn a message of a node to itself may cause another one.
 const LOOPBACK_ROUNDS_MAX: u32 = 16;
-
-/// The answer to a member of another cluster. It learns from the sender's cluster why it gets no help.
-///
-/// This is no refusal, because the host may join this cluster before the answer arrives.
-const NO_MEMBER_OF_YOURS: Body = Body::NotLeader { leader: None, members: Vec::new() };
 
 /// A member of the cluster as a plain value.
 #[derive(Debug)]
@@ -330,225 +320,6 @@ impl Node {
         assert!(self.me.loopback.len() <= 64, "invariant: a turn leaves few messages to itself");
     }
 
-    fn deliver(&mut self, message: Message, credentials: Credentials, out: &mut Effects) {
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        let Message { cluster, from, incarnation, body } = message;
-        if body.level() > ctx.level() {
-            // With `--feature-level`, the node behaves like the older version, which could not
-            // decode the message.
-            return;
-        }
-        let peer = Peer { node: from, incarnation };
-        if let Body::Join(spec) = body {
-            return self.asked_to_join(cluster, peer, *spec, credentials, out);
-        }
-        // The answer to a heartbeat of a version without keys is that the cluster needs a newer one.
-        let is_outdated = matches!(&body, Body::Heartbeat(heartbeat) if heartbeat.level < Level::KEYS);
-        if !is_outdated && !self.has_right_key(from, credentials) {
-            return self.me.probes.hit(Probe::WrongKey);
-        }
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        let is_member = self.join.is_member(ctx.me);
-        if is_member && cluster != ctx.me.identity.cluster {
-            return self.met_another_cluster(cluster, peer, &body, out);
-        }
-        if is_member && refuse_wrong_incarnation(&self.controller, &self.agent, peer, ctx) {
-            return;
-        }
-        let is_stranger = match is_member {
-            true => self.is_stranger(from, &body),
-            // A late answer of another cluster must not decide where the node joins.
-            false => {
-                let wanted = self.me.config.cluster;
-                !self.join.may_answer(from, &self.me) || wanted.is_some_and(|wanted| wanted != cluster)
-            }
-        };
-        if is_stranger {
-            return self.me.probes.hit(Probe::MessageOfStranger);
-        }
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        if let Err(reason) = body.validate() {
-            return ctx.report_invalid(from, reason);
-        }
-        if !is_member {
-            if let Body::Joined { members } = &body
-                && cluster != ClusterId(0)
-            {
-                self.agent.replace_members(members.clone(), Revision(0), ctx);
-            }
-            return self.join.answered(cluster, from, body, ctx);
-        }
-        let body = self.refusal_in_redirect(from, &body).unwrap_or(body);
-        // A faulty member could name more members, and refuse this one in their names.
-        if matches!(body, Body::Refused { .. }) && self.is_unconfirmed(from) {
-            return;
-        }
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        match body {
-            Body::Raft(message) => self.controller.raft_message(from, *message, ctx),
-            Body::SnapshotChunk(chunk) => self.controller.snapshot_chunk(from, chunk, ctx),
-            Body::SnapshotAck { index, term, offset } => {
-                self.controller.snapshot_acknowledged(from, (index, term, offset), ctx);
-            }
-            Body::Forward { ticket, caller, request } => {
-                let requester = Requester { caller, reply_to: ReplyTo::Member { node: from, ticket } };
-                self.forwarded_request(requester, *request, out);
-            }
-            Body::Forwarded { ticket, reply } => self.forwards.answered(from, ticket, *reply, ctx),
-            Body::Heartbeat(heartbeat) => match self.controller.as_leader() {
-                Some(mut leader) => leader.heartbeat(from, &heartbeat, ctx),
-                None => self.point_to_leader(peer, out),
-            },
-            Body::HeartbeatAck(ack) => self.agent.acknowledged(from, *ack, ctx),
-            Body::NotLeader { leader, members } => {
-                self.agent.merge_members(peer, members, ctx);
-                self.agent.not_leader(from, leader, ctx.now.boot);
-                self.join.answered(cluster, from, Body::NotLeader { leader, members: Vec::new() }, ctx);
-                self.redirected(leader, out);
-            }
-            Body::WakeUp => self.agent.woken_up(),
-            // A cluster removes neither its leader nor its only voter.
-            Body::Refused { .. } if self.controller.is_leader() || self.controller.voters() == [ctx.id()] => {
-            }
-            body @ (Body::Joined { .. } | Body::Refused { .. }) => {
-                if let Body::Joined { members } = &body {
-                    self.agent.merge_members(peer, members.clone(), ctx);
-                }
-                self.join.answered(cluster, from, body, ctx);
-                if self.join.refusal.is_some() && self.join.is_member(ctx.me) {
-                    self.agent.end_runs(ctx);
-                }
-            }
-            Body::Join(_) => unreachable!("handled above"),
-        }
-    }
-
-    /// Processes a message of a member of another cluster. After a restore, two clusters may know the
-    /// same hosts.
-    fn met_another_cluster(&mut self, cluster: ClusterId, peer: Peer, body: &Body, out: &mut Effects) {
-        let is_known = self.lists(peer.node);
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        match body {
-            Body::Heartbeat(_) => ctx.answer_peer(peer, NO_MEMBER_OF_YOURS),
-            Body::NotLeader { .. }
-                if is_known && ctx.me.invalid_messages.count(peer.node, ctx.now.boot).is_some() =>
-            {
-                ctx.event(Event::OtherCluster { from: peer.node, cluster });
-            }
-            _ => {}
-        }
-    }
-
-    fn asked_to_join(
-        &mut self,
-        cluster: ClusterId,
-        peer: Peer,
-        spec: HostSpec,
-        credentials: Credentials,
-        out: &mut Effects,
-    ) {
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        if !self.join.is_member(ctx.me) {
-            return;
-        }
-        if cluster != ClusterId(0) && cluster != ctx.me.identity.cluster {
-            return ctx.answer_peer(peer, NO_MEMBER_OF_YOURS);
-        }
-        if refuse_wrong_incarnation(&self.controller, &self.agent, peer, ctx) {
-            return;
-        }
-        if let Some(mut leader) = self.controller.as_leader() {
-            return leader.join(peer, spec, credentials, ctx);
-        }
-        let needs_invite = self.recorded_key(self.id()).is_some() && !self.lists(peer.node);
-        if needs_invite && credentials.invited_by.is_none() {
-            if cluster != ClusterId(0) && !self.is_served_as_worker() {
-                // This node may have missed that the sender joined. A current replica has refused removed members above.
-                return;
-            }
-            // The answer below would show a stranger the addresses of all members.
-            let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-            return ctx.answer_peer(peer, Body::Refused { reason: NO_INVITE.into(), below: None });
-        }
-        // Anybody can sign an invite. Only the leader refuses it, because this node may not know all members.
-        if !needs_invite || self.members().iter().any(|member| member.key == credentials.invited_by) {
-            self.point_to_leader(peer, out);
-        }
-    }
-
-    fn point_to_leader(&mut self, peer: Peer, out: &mut Effects) {
-        let (leader, members) = (self.other_leader(), self.members());
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        ctx.answer_peer(peer, Body::NotLeader { leader, members });
-    }
-
-    fn forwarded_request(&mut self, requester: Requester, request: Request, out: &mut Effects) {
-        let is_removed = self.is_user_of_removed_host(requester.caller);
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        match self.controller.as_leader() {
-            _ if is_removed => ctx.answer(requester, Err(RequestError::UnknownCaller)),
-            Some(mut leader) => leader.request(requester, request, ctx),
-            None => {
-                ctx.hit(Probe::ForwardedToNonLeader);
-                ctx.answer(requester, Err(RequestError::NoLeader));
-            }
-        }
-    }
-
-    fn request(&mut self, ticket: Ticket, caller: Caller, request: Request, out: &mut Effects) {
-        let leader = self.other_leader();
-        let requester = Requester { caller: Some(caller), reply_to: ReplyTo::Local(ticket) };
-        let has_roles = self.recorded_key(self.id()).is_some();
-        let is_removed = self.is_user_of_removed_host(requester.caller);
-        let ctx = &mut Context { now: self.now, me: &mut self.me, out };
-        if is_removed {
-            return ctx.answer(requester, Err(RequestError::UnknownCaller));
-        }
-        if request.level() > ctx.level() {
-            let (own, held_back_by) = (ctx.level(), vec![ctx.id()]);
-            return refuse_below_level(&request, own, held_back_by, requester, ctx);
-        }
-        if !has_roles && !caller.is_trusted() {
-            // Another member may have an older version, and would permit everything.
-            let (what, needs) = ("access for others than admins".into(), Level::PEOPLE);
-            let error =
-                RequestError::BelowLevel { what, needs, level: Level::FIRST, held_back_by: Vec::new() };
-            return ctx.answer(requester, Err(error));
-        }
-        if let Request::Read { read, consistency: Consistency::Stale } = &request
-            && self.controller.is_replica()
-        {
-            let reply = self.controller.read(requester.caller, read, ctx);
-            return ctx.answer(requester, reply);
-        }
-        if let Request::Backup { from } = request {
-            return self.controller.back_up(requester, from, ctx);
-        }
-        if let Some(mut leader) = self.controller.as_leader() {
-            return leader.request(requester, request, ctx);
-        }
-        let Some(leader) = leader else {
-            ctx.hit(Probe::NoLeaderKnown);
-            return ctx.answer(requester, Err(RequestError::NoLeader));
-        };
-        let (state, acknowledged) = (self.controller.state(), ctx.me.cluster_level);
-        let level = state.map(|state| state.level).max(acknowledged).unwrap_or(Level::FIRST);
-        if request.level() > level {
-            if !self.controller.is_replica() && !self.agent.is_served(ctx.now.boot) {
-                // The node has just joined or started, and will soon know the cluster's level.
-                return ctx.answer(requester, Err(RequestError::NoLeader));
-            }
-            // An older leader could not decode the request, and would not answer.
-            let held_back_by = match state {
-                Some(state) => state.hosts_below(request.level()).take(RequestError::HOSTS_MAX).collect(),
-                None if acknowledged.is_none() => vec![leader],
-                None => Vec::new(),
-            };
-            return refuse_below_level(&request, level, held_back_by, requester, ctx);
-        }
-        self.forwards.send(leader, ticket, (caller, request), ctx);
-    }
-
     fn other_leader(&self) -> Option<NodeId> {
         self.leader().filter(|leader| *leader != self.me.identity.node)
     }
@@ -576,19 +347,6 @@ impl Node {
             }
         }
     }
-}
-
-/// Answers a request that needs a higher feature level than that of this node or of the cluster.
-fn refuse_below_level(
-    request: &Request,
-    level: Level,
-    held_back_by: Vec<NodeId>,
-    requester: Requester,
-    ctx: &mut Context<'_>,
-) {
-    ctx.hit(Probe::RequestBelowLevel);
-    let (what, needs) = (request.newest_part().into(), request.level());
-    ctx.answer(requester, Err(RequestError::BelowLevel { what, needs, level, held_back_by }));
 }
 
 /// The rare situations that the content of the disk shows.

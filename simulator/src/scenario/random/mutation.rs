@@ -17,6 +17,10 @@ type Mutation = fn(&mut Scenario, &Scenario, &mut Rng);
 /// The name for a scenario that only gets another seed.
 pub const UNCHANGED: &str = "new seed";
 
+/// The name for a scenario that does not allow the drawn mutation. It only gets another seed, too. It is counted
+/// apart, so that all mutations are compared on the same parents.
+const REFUSED: &str = "mutation refused";
+
 /// All mutations. `explore` counts for each how often it improves the corpus.
 const MUTATIONS: &[(&str, Mutation)] = &[
     (UNCHANGED, |_, _, _| {}),
@@ -61,7 +65,7 @@ pub fn mutate(parent: Scenario, donor: &Scenario, rng: &mut Rng) -> (&'static st
     // These scenarios promise that VMs are not down for long. That holds only for their own load and faults.
     let is_fixed = parent.is_calm() || child.is_calm() || parent.run.downtime_max > Duration::ZERO;
     let is_crowded = child.faults.len() > FAULTS_MAX.max(parent.faults.len());
-    if is_fixed || is_crowded || !child.is_valid() { (UNCHANGED, parent) } else { (name, child) }
+    if is_fixed || is_crowded || !child.is_valid() { (REFUSED, parent) } else { (name, child) }
 }
 
 fn change_fault(scenario: &mut Scenario, rng: &mut Rng, change: impl FnOnce(&mut Fault)) {

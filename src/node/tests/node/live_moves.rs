@@ -235,7 +235,7 @@ fn received_vm_does_not_continue_if_the_lease_ends_first() {
         agent.assign(vec![Assignment { receives: true, ..to_run(1, 1) }]).complete(prepared());
         agent.assign(vec![to_run(1, 1)]).new_requests();
         (agent.leader, agent.running) = (None, None);
-        agent.now = agent.now + delay;
+        agent.now += delay;
         assert_eq!(agent.complete(Ok(Done::Received)).new_requests(), requests);
     }
 }

@@ -39,6 +39,18 @@ pub(super) fn old_answers(scenario: &mut Scenario, rng: &mut Rng) {
     scenario.network.reordering_delay = Spread::millis(300, 4_000);
 }
 
+/// Heartbeats that overtake each other while leaders change. The answer to a later one may have older assignments.
+pub(super) fn old_assignments(scenario: &mut Scenario, rng: &mut Rng) {
+    late(scenario, rng);
+    (scenario.cluster.workers, scenario.workload.vms) = (4, 20);
+    set_election(scenario, 100, 10);
+    scenario.network.reordering = Chance::one_in(5);
+    scenario.network.reordering_delay = Spread::millis(100, 1_000);
+    let short = Spread::millis(200, 1_000);
+    repeat(scenario, FaultKind::TransferLeader, Spread::millis(100, 400), short, Among::Any);
+    repeat(scenario, FaultKind::Hold, short, short, Among::Any).messages = vec!["heartbeat-ack".into()];
+}
+
 /// Late reports about VMs that are started again before their stop is confirmed.
 pub(super) fn old_reports(scenario: &mut Scenario, rng: &mut Rng) {
     late(scenario, rng);
@@ -212,6 +224,20 @@ pub(super) fn hanging_stops(scenario: &mut Scenario, rng: &mut Rng) {
     (work.operations_per_second, work.stop) = (1, 0);
     work.priorities = Chance { numerator: 3, denominator: 4 };
     scenario.buggify.hypervisor_request_fails = Chance { numerator: 19, denominator: 20 };
+}
+
+/// Stops whose answers are lost, and late lists that still have their VMs. The agent must repeat those stops.
+pub(super) fn unanswered_stops(scenario: &mut Scenario, rng: &mut Rng) {
+    clear_others(scenario, rng);
+    scenario.run.duration = Duration::from_secs(180);
+    (scenario.cluster.voters, scenario.cluster.workers) = (1, rng.between(2, 3));
+    fast_vms(scenario);
+    reliable_network(scenario, Spread::micros(200, 5_000));
+    busy_vms(scenario, rng.between(12, 20));
+    scenario.workload.operations_per_second = 5;
+    let (hypervisor, often) = (&mut scenario.hypervisor, Chance { numerator: 3, denominator: 4 });
+    (hypervisor.stop_hangs, hypervisor.answer_lost) = (often, Chance::one_in(3));
+    (hypervisor.list_late, hypervisor.list_late_by) = (often, Spread::millis(5_000, 9_000));
 }
 
 /// Guests that fill the disks of their hosts, and hosts that are lost with them.

@@ -78,7 +78,9 @@ const THEMES: [Theme; 51] = [
 pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
     match rng.below(100) {
         0..60 => rng.pick(&THEMES).into_iter().for_each(|theme| theme(scenario, rng)),
-        60..85 => features::many_features(scenario, rng),
+        60..83 => features::many_features(scenario, rng),
+        83 => hosts::old_assignments(scenario, rng),
+        84 => hosts::unanswered_stops(scenario, rng),
         85 => features::large_state(scenario, rng),
         86..93 => features::deployments(scenario, rng),
         93 => hosts::hanging_stops(scenario, rng),

@@ -23,7 +23,7 @@ pub(super) struct Bug {
     /// Properties that show the bug. A run with it violates one of them.
     #[serde(default)]
     pub(super) breaks: Vec<String>,
-    /// Whether it usually takes longer than half a minute to find.
+    /// Whether it usually takes longer than ten seconds to find.
     #[serde(default)]
     pub(super) slow: bool,
     /// Whether the guided search finds it sooner than random scenarios do.

@@ -17,7 +17,8 @@ use super::transport::root_cause;
 use super::{ADDRESS_KEY, Address, Connect, INVITE_KEY, NODE_KEY, Queued, TO_KEY};
 use crate::net::Invite;
 
-/// The pause after the first failure. It doubles with each further one.
+/// The pause after the first failure. It doubles with each further one. It counts from the start of the
+/// attempt: after an outage, a host has less than a second to renew its lease.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 /// The longest pause. It is shorter than an election timeout, so a restarted peer gets messages in
@@ -51,6 +52,8 @@ pub(super) struct Dial {
     pub(super) returned: Arc<Notify>,
     /// Whether the log says that the peer cannot be reached.
     pub(super) is_reported: bool,
+    /// Whether messages were dropped since the last attempt began.
+    pub(super) has_dropped: bool,
 }
 
 /// Keeps a stream to each peer.
@@ -62,13 +65,22 @@ pub(super) async fn keep(own: Own, connect: Connect, mut dials: mpsc::UnboundedR
 
 async fn keep_one(own: Own, connect: Connect, mut dial: Dial) {
     let mut backoff = BACKOFF_MIN;
-    // Do not connect before there is a message.
-    while let Some(first) = dial.messages.recv().await {
+    loop {
+        // Connect only if the node has tried to send something since the last attempt.
+        let first = match std::mem::take(&mut dial.has_dropped) {
+            true => None,
+            false => dial.messages.recv().await,
+        };
+        if first.is_none() && dial.messages.is_closed() && dial.messages.is_empty() {
+            return;
+        }
         let address = dial.addresses.borrow_and_update().clone();
         let began = tokio::time::Instant::now();
         let ended = exchange(&own, &connect, &address, first, &mut dial).await;
         // Messages that the peer has not received are outdated.
-        while dial.messages.try_recv().is_ok() {}
+        while dial.messages.try_recv().is_ok() {
+            dial.has_dropped = true;
+        }
         match ended {
             Ended::Closed => return,
             Ended::Moved => backoff = BACKOFF_MIN,
@@ -93,7 +105,7 @@ async fn keep_one(own: Own, connect: Connect, mut dial: Dial) {
                         "cannot reach a node, trying again"
                     );
                 }
-                let returned = pause(backoff, &mut dial).await;
+                let returned = pause(backoff.saturating_sub(began.elapsed()), &mut dial).await;
                 backoff = if returned { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
             }
         }
@@ -114,7 +126,7 @@ async fn pause(backoff: Duration, dial: &mut Dial) -> bool {
             () = dial.returned.notified() => return true,
             Ok(()) = dial.addresses.changed() => return true,
             () = &mut over => return false,
-            Some(_) = dial.messages.recv() => {}
+            Some(_) = dial.messages.recv() => dial.has_dropped = true,
         }
     }
 }
@@ -128,7 +140,13 @@ enum Ended {
     Broken(String),
 }
 
-async fn exchange(own: &Own, connect: &Connect, address: &Address, first: Queued, dial: &mut Dial) -> Ended {
+async fn exchange(
+    own: &Own,
+    connect: &Connect,
+    address: &Address,
+    first: Option<Queued>,
+    dial: &mut Dial,
+) -> Ended {
     let channel = match tokio::time::timeout(CONNECT_MAX, connect(address.clone())).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Ended::Broken(root_cause(&*error)),
@@ -163,8 +181,8 @@ async fn exchange(own: &Own, connect: &Connect, address: &Address, first: Queued
 
 /// Sends messages to the stream until the queue is closed. If the stream ends, this waits forever,
 /// because the call itself returns the error.
-async fn pump(first: Queued, messages: &mut mpsc::Receiver<Queued>, frames: mpsc::Sender<PeerFrame>) {
-    let mut next = Some(first);
+async fn pump(first: Option<Queued>, messages: &mut mpsc::Receiver<Queued>, frames: mpsc::Sender<PeerFrame>) {
+    let mut next = if first.is_some() { first } else { messages.recv().await };
     while let Some(Queued { message, room }) = next {
         let frame = Encoded { bytes: encode_message(&message), _room: room };
         drop(message);

@@ -274,6 +274,7 @@ impl Link {
             messages,
             returned: Arc::clone(&returned),
             is_reported: false,
+            has_dropped: false,
         });
         Self { queue, free: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)), address, returned }
     }
@@ -423,6 +424,29 @@ mod tests {
         assert!(last >= Some(link::BACKOFF_MAX), "the last pause was {last:?}");
         drop(peers);
         keeper.await.expect("ends with its peers");
+    }
+
+    #[tokio::test(flavor = "current_thread", start_paused = true)]
+    async fn attempt_that_timed_out_is_repeated_at_once_while_there_are_messages() {
+        let (tried, mut tries) = mpsc::unbounded_channel();
+        let start = tokio::time::Instant::now();
+        let connect: Connect = Arc::new(move |_| {
+            let _ = tried.send(start.elapsed().as_millis());
+            Box::pin(async {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                Err("timed out".into())
+            })
+        });
+        let (mut peers, keep) = Peers::new(own(), connect, Metrics::default());
+        tokio::spawn(keep);
+        peers.directory(vec![Member::at(NodeId(2), "b:1")]);
+        for _ in 0..10 {
+            peers.send(NodeId(2), message());
+            tokio::time::sleep(Duration::from_millis(310)).await;
+        }
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let tries: Vec<_> = std::iter::from_fn(|| tries.try_recv().ok()).collect();
+        assert_eq!(tries, [0, 500, 1_000, 1_500, 2_000, 2_500, 3_000]);
     }
 
     #[tokio::test(flavor = "current_thread", start_paused = true)]

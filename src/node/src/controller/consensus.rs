@@ -266,6 +266,11 @@ impl Consensus {
         self.raw.raft.has_pending_conf()
     }
 
+    /// The index of this leader's last membership change, or else the end of the log at its election.
+    pub(crate) fn last_change(&self) -> u64 {
+        self.raw.raft.pending_conf_index
+    }
+
     /// Begins to confirm leadership. Returns false if raft-rs ignored the request, as it does
     /// before the term's first commit.
     pub(crate) fn confirm(&mut self, id: u64) -> bool {

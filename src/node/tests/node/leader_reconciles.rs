@@ -213,13 +213,41 @@ fn hosts_get_the_directory_with_their_next_lease_after_the_level_has_risen() {
     assert!(gets_directory(&mut leader));
 }
 
-#[test]
-fn leader_without_the_key_for_secrets_lets_a_voter_with_it_lead() {
+/// Three voters, of which only host 3 has the key for secrets.
+fn with_key_on_host_3() -> Setup {
     let reader = Reader { node: NodeId(3), key: key_of(3) };
     let copies = vec![KeyCopy { reader, by: reader.key, sealed: Sealed(vec![0; 72]) }];
     let mut setup = Setup::new(&[1, 2, 3], 3);
     setup.keyring = Keyring { newest: 1, copies, ..Keyring::default() };
-    assert_eq!(setup.lead().transfer_targets.first(), Some(&NodeId(3)));
+    setup
+}
+
+#[test]
+fn leader_without_the_key_for_secrets_lets_a_voter_with_it_lead() {
+    assert_eq!(with_key_on_host_3().lead().transfer_targets.first(), Some(&NodeId(3)));
+}
+
+#[test]
+fn leader_without_the_key_for_secrets_keeps_the_voters_that_have_it() {
+    let mut setup = with_key_on_host_3();
+    setup.host(1).spec = offer(1).with_key(None);
+    setup.host(2).leaving = true;
+    let mut leader = setup.lead();
+    leader.run_with_heartbeats(secs(5), &[2, 3]);
+    assert_eq!(leader.node.membership().voters, nodes(&[1, 2, 3]));
+    assert_eq!(leader.transfer_targets.first(), Some(&NodeId(3)));
+}
+
+#[test]
+fn learner_is_promoted_only_after_it_has_the_entry_that_added_it() {
+    let mut setup = Setup::new(&[1], 3);
+    (setup.settings.voters_max, setup.ack_max) = (3, SNAPSHOT + 1);
+    let mut leader = setup.lead();
+    leader.run_with_heartbeats(secs(2), &[2, 3]);
+    assert_eq!(leader.node.membership().learners, nodes(&[2, 3]));
+    leader.resume_commits();
+    leader.run_with_heartbeats(secs(2), &[2, 3]);
+    assert_eq!(leader.node.membership().voters, nodes(&[1, 2, 3]));
 }
 
 /// No member counts as reachable just after a quorum check, so maintenance must not always run then.

@@ -207,20 +207,21 @@ impl Leader<'_> {
         }
         let keyring = &self.state.keyring;
         let can_open = |node| keyring.newest == 0 || keyring.is_readable_by(node);
-        let last = self.consensus.last_index();
+        let (last, membership) = (self.consensus.last_index(), self.consensus.log().membership());
         let candidate = |(node, host): (&NodeId, &Host)| {
             let progress = self.consensus.progress(*node);
+            // A late answer from its time as a voter does not show that a learner is alive.
+            let needed = if membership.learners.contains(node) { self.consensus.last_change() } else { 1 };
             Candidate {
                 node: *node,
                 available: !host.lost,
                 leaving: host.leaving,
                 caught_up: can_open(*node)
-                    && progress.is_some_and(|p| p.matched + LAG_MAX >= last && p.matched > 0),
+                    && progress.is_some_and(|p| p.matched + LAG_MAX >= last && p.matched >= needed),
                 reachable: *node == ctx.id() || progress.is_some_and(|p| p.recent_active),
             }
         };
         let candidates: Vec<_> = self.state.hosts.iter().map(candidate).collect();
-        let membership = self.consensus.log().membership();
         // During an upgrade, a voter can be elected before it has its copy of the key for secrets. Only a leader
         // with a copy can hand out further ones.
         if !can_open(ctx.id())
@@ -228,6 +229,16 @@ impl Leader<'_> {
             && let Some(to) = voters::successor(membership, &candidates, &membership.voters)
         {
             return self.consensus.transfer_leader(to);
+        }
+        // Until then, it must not remove the voters that have one.
+        let could_share = |other: &Candidate| {
+            membership.voters.contains(&other.node)
+                && can_open(other.node)
+                && (other.available || other.reachable)
+        };
+        if !can_open(ctx.id()) && membership.voters_outgoing.is_empty() && candidates.iter().any(could_share)
+        {
+            return;
         }
         match voters::next_step(ctx.id(), membership, &candidates, self.state.settings.voters_max) {
             Some(voters::Step::Change(change)) => {

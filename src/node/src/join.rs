@@ -25,6 +25,9 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 /// The number of redirects in a row that the node follows. Members with old information may name each other.
 const REDIRECTS_MAX: u32 = 3;
 
+/// The time in which all hosts with a lease learn of a new member. A thousand hosts take 16 heartbeats.
+const KNOWN_AFTER: Duration = Duration::from_secs(10);
+
 /// The progress of joining.
 #[derive(Debug)]
 pub(crate) struct Join {
@@ -58,13 +61,15 @@ pub(crate) struct Join {
     redirects: u32,
     /// Members from answers and from discovery.
     members: Vec<Member>,
+    /// The node has joined no later than this. A new process does not know an earlier time.
+    member_since: Time,
 }
 
 checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
         10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 is_for_level,
-        17 refused_earlier
+        17 refused_earlier, 18 member_since
     });
 }
 
@@ -99,6 +104,7 @@ impl Join {
             tries: 0,
             redirects: 0,
             members,
+            member_since: now,
         }
     }
 
@@ -269,6 +275,7 @@ impl Join {
                 if !self.is_member(ctx.me) {
                     // From now on, only the leader's directory says who is a member.
                     self.members.clear();
+                    self.member_since = ctx.now.boot;
                     ctx.me.identity.cluster = cluster;
                     ctx.out.writes.identity = Some(ctx.me.identity);
                 }
@@ -276,7 +283,9 @@ impl Join {
             }
             // The sender may only have missed that this member joined. It can confirm a removal, but not tell of one.
             Body::Refused { reason, .. }
-                if reason == NO_INVITE && self.is_member(ctx.me) && !self.may_be_removed() => {}
+                if reason == NO_INVITE
+                    && self.is_member(ctx.me)
+                    && self.refused_by(ctx.now.boot).is_none() => {}
             // It answers an earlier process, which had an older version.
             Body::Refused { below: Some(level), .. } if level <= ctx.level() => {}
             Body::Refused { reason, below } if !self.refused => {
@@ -296,9 +305,9 @@ impl Join {
         }
     }
 
-    /// The member whose refusal no other one has confirmed yet.
-    pub(crate) fn refused_by(&self) -> Option<NodeId> {
-        self.refused_by.filter(|_| !self.is_for_level)
+    /// The member whose refusal a directory without this node would confirm. For a new member, that proves nothing.
+    pub(crate) fn refused_by(&self, now: Time) -> Option<NodeId> {
+        self.refused_by.filter(|_| self.may_be_removed() && now.since(self.member_since) >= KNOWN_AFTER)
     }
 
     fn may_be_removed(&self) -> bool {

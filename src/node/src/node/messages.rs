@@ -92,7 +92,7 @@ impl Node {
             Body::Forwarded { ticket, reply } => self.forwards.answered(from, ticket, *reply, ctx),
             Body::Heartbeat(heartbeat) => match self.controller.as_leader() {
                 Some(mut leader) => leader.heartbeat(from, &heartbeat, ctx),
-                None => self.point_to_leader(peer, out),
+                None => self.point_to_leader(cluster, peer, out),
             },
             Body::HeartbeatAck(ack) => self.agent.acknowledged(from, *ack, ctx),
             Body::NotLeader { leader, members } => {
@@ -167,12 +167,17 @@ impl Node {
         }
         // Anybody can sign an invite. Only the leader refuses it, because this node may not know all members.
         if !needs_invite || self.members().iter().any(|member| member.key == credentials.invited_by) {
-            self.point_to_leader(peer, out);
+            self.point_to_leader(cluster, peer, out);
         }
     }
 
-    fn point_to_leader(&mut self, peer: Peer, out: &mut Effects) {
+    fn point_to_leader(&mut self, cluster: ClusterId, peer: Peer, out: &mut Effects) {
         let (leader, members) = (self.other_leader(), self.members());
+        // See `refusal_in_redirect`. Only a current directory may confirm a removal.
+        let would_confirm = cluster != ClusterId(0)
+            && self.recorded_key(self.id()).is_none()
+            && members.iter().all(|member| member.node != peer.node);
+        let leader = leader.filter(|_| !would_confirm || self.is_served_as_worker());
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         ctx.answer_peer(peer, Body::NotLeader { leader, members });
     }

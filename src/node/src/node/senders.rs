@@ -66,7 +66,7 @@ impl Node {
     /// that has refused, and does not list this node.
     pub(super) fn refusal_in_redirect(&self, from: NodeId, body: &Body) -> Option<Body> {
         let Body::NotLeader { leader: Some(leader), members } = body else { return None };
-        let is_asked = self.join.waits_for(from) && self.join.refused_by() == Some(*leader);
+        let is_asked = self.join.waits_for(from) && self.join.refused_by(self.now.boot) == Some(*leader);
         let lists = |node| members.iter().any(|member| member.node == node);
         let confirms = is_asked && self.recorded_key(self.id()).is_none() && lists(from) && !lists(self.id());
         let reason = || RequestError::IdTaken { node: self.id() }.to_string();

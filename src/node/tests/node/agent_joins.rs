@@ -25,6 +25,12 @@ fn refused(below: Option<Level>) -> Body {
     Body::Refused { reason: "no".into(), below }
 }
 
+fn no_invite() -> Body {
+    let reason = "a new node needs an invite: run \"blixard cluster invite\" on a member, and start this node with the \
+                  command that it prints";
+    Body::Refused { reason: reason.into(), below: None }
+}
+
 fn refused_event() -> Event {
     Event::Refused { reason: "no".into() }
 }
@@ -311,10 +317,46 @@ fn without_keys_a_redirect_confirms_the_refusal_of_its_leader() {
     for (leader, listed, confirms) in
         [(1, &[1, 2][..], true), (3, &[1, 2, 3], false), (1, &[1, 2, HOST.0], false), (1, &[], false)]
     {
-        let mut agent = restarted();
-        agent.run(INSTANT).deliver(1, refused(None)).run(INSTANT);
-        agent.deliver(2, not_leader(Some(NodeId(leader)), listed));
-        assert_eq!(agent.disk.agent.must_end_runs, confirms, "to {leader}, with {listed:?}");
+        let redirect = not_leader(Some(NodeId(leader)), listed);
+        assert_eq!(is_ended_by(redirect, secs(10)), confirms, "to {leader}, with {listed:?}");
+    }
+}
+
+/// Whether a member that has run for `age` ends, if host 1 refuses it and host 2 then gives this answer.
+fn is_ended_by(answer: Body, age: Duration) -> bool {
+    let mut agent = restarted();
+    agent.run(age + INSTANT);
+    for (from, body) in [(1, refused(None)), (2, answer)] {
+        while agent.join_targets().last() != Some(&from) {
+            agent.run(SECOND);
+        }
+        agent.deliver(from, body).run(INSTANT);
+    }
+    agent.disk.agent.must_end_runs
+}
+
+#[test]
+fn directory_without_a_new_member_does_not_confirm_its_refusal() {
+    for answer in [no_invite(), not_leader(Some(NodeId(1)), &[1, 2])] {
+        assert!(!is_ended_by(answer.clone(), secs(5)), "{answer:?}");
+        assert!(is_ended_by(answer.clone(), secs(10)), "{answer:?}");
+    }
+    assert!(is_ended_by(refused(None), Duration::ZERO), "a record of the removal counts at once");
+}
+
+#[test]
+fn without_keys_only_a_worker_with_a_lease_names_its_leader_to_an_unknown_member() {
+    for (mut agent, named) in
+        [(TestAgent::with_first_heartbeat(), None), (TestAgent::with_lease(), Some(NodeId(1)))]
+    {
+        let heartbeat = Body::Heartbeat(agent.last_heartbeat().into());
+        for (from, expected) in [(2, Some(NodeId(1))), (8, named)] {
+            let answer = agent.deliver(from, heartbeat.clone()).sent.pop();
+            assert!(
+                matches!(answer, Some((_, Body::NotLeader { leader, .. })) if leader == expected),
+                "{answer:?}"
+            );
+        }
     }
 }
 
@@ -371,14 +413,13 @@ fn joining_node_accepts_a_refusal_from_any_cluster() {
 /// Two members have missed that this one joined.
 #[test]
 fn member_that_is_asked_for_an_invite_stays() {
-    let reason = "a new node needs an invite: run \"blixard cluster invite\" on a member, and start this node with the \
-                  command that it prints";
     let mut agent = TestAgent::with_lease();
+    agent.run(secs(10));
     agent.deliver(1, refused(None));
     for _ in 0..4 {
         agent.run(SECOND + INSTANT);
         let asked = *agent.join_targets().last().expect("it asks again");
-        agent.deliver(asked, Body::Refused { reason: reason.into(), below: None });
+        agent.deliver(asked, no_invite());
     }
     assert!(!agent.events.iter().any(|event| matches!(event, Event::Refused { .. })), "{:?}", agent.events);
 }

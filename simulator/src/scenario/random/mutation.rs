@@ -35,27 +35,7 @@ const MUTATIONS: &[(&str, Mutation)] = &[
         change_fault(scenario, rng, |fault| fault.lasts = scaled(fault.lasts, factor, 1));
     }),
     ("fault moved", move_fault),
-    ("workload", |scenario, donor, rng| splice(scenario, donor, rng, &["workload."])),
-    ("limits", |scenario, donor, rng| {
-        splice(
-            scenario,
-            donor,
-            rng,
-            &[
-                "cluster.sessions_max",
-                "cluster.answers_max",
-                "cluster.snapshot_every",
-                "cluster.keep_entries",
-                "cluster.host_bytes_max",
-                "cluster.specs_bytes_max",
-            ],
-        );
-    }),
 ];
-
-/// Settings that are never taken from another scenario, because the timing depends on them.
-const KEPT: [&str; 4] =
-    ["workload.payload_bytes_max", "workload.vms", "workload.operations_per_second", "workload.timeout"];
 
 /// `parent` with one change, and the name of that change. The result is valid.
 #[must_use]
@@ -86,14 +66,4 @@ fn move_fault(scenario: &mut Scenario, _: &Scenario, rng: &mut Rng) {
 fn scaled(spread: Spread, (times, by): (u64, u64), min_ms: u64) -> Spread {
     let scale = |span: Duration| (span.as_millis() * times / by).clamp(min_ms, 30_000);
     Spread::millis(scale(spread.min), scale(spread.max))
-}
-
-/// Takes about half of a group of settings from `donor`. A name with a dot at its end stands for a section.
-fn splice(scenario: &mut Scenario, donor: &Scenario, rng: &mut Rng, group: &[&str]) {
-    let is_in_group = |path: &str| {
-        group.iter().any(|name| path == *name || (name.ends_with('.') && path.starts_with(name)))
-    };
-    let salt = rng.u64();
-    let is_drawn = |path: &str| blixard_node::state::hash::hash_of(&(salt, path)) & 1 == 0;
-    scenario.copy(donor, |path| is_in_group(path) && !KEPT.contains(&path) && is_drawn(path));
 }

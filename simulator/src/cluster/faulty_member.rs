@@ -38,6 +38,8 @@ pub(super) struct FaultyMembers {
     senders: BTreeSet<NodeId>,
     /// The numbers of the damaged messages.
     sent: BTreeSet<u64>,
+    /// Those among them that may be lies, because their sender had no key.
+    forged: BTreeSet<u64>,
     /// For each host: the cause of the false refusals since a leader last welcomed it.
     refused_by: BTreeMap<usize, usize>,
 }
@@ -70,7 +72,7 @@ impl FaultyMembers {
     }
 
     /// Whether a message may arrive. A false refusal may not, if it could confirm that of another faulty member.
-    pub(super) fn lets_through(&mut self, (from, to): (usize, usize), id: u64, body: &Body) -> bool {
+    fn lets_through(&mut self, (from, to): (usize, usize), id: u64, body: &Body) -> bool {
         match body {
             Body::Refused { .. } if self.sent(id) => {
                 return *self.refused_by.entry(to).or_insert(from) == from;
@@ -139,7 +141,7 @@ impl Simulation<'_, Cluster> {
             let sender = if faulty.rng.ratio(1, 4) { self.stranger(own, &mut faulty.rng) } else { own };
             // Without the key of the node that it claims to be, even its lies are harmless.
             let has_no_key =
-                sender.node != own.node && self.checks_keys(receiver) && !self.has_joined(sender);
+                sender.node != own.node && self.checks_keys(receiver) && !self.has_joined(sender.node);
             let message = if has_no_key && faulty.rng.ratio(1, 4) {
                 self.takeover(sender, receiver)
             } else {
@@ -153,8 +155,8 @@ impl Simulation<'_, Cluster> {
                 };
                 let is_lie = match message.body {
                     Body::Refused { .. } => receivers.len() == 1 || knows_one(receiver),
-                    // The leader refuses it, and a member that has missed its joining confirms that.
-                    Body::Join(_) => knows_one(faulty.host) || self.is_unknown_to_any(own.node, &receivers),
+                    // The leader may refuse it.
+                    Body::Join(_) => knows_one(faulty.host),
                     _ => false,
                 };
                 if has_no_key {
@@ -166,24 +168,26 @@ impl Simulation<'_, Cluster> {
             if let Some(message) = message {
                 self.system.faulty_members.senders.insert(sender.node);
                 self.system.faulty_members.sent.insert(self.counts.sent + 1);
+                self.system.faulty_members.forged.extend(has_no_key.then_some(self.counts.sent + 1));
                 self.send(faulty.host, to, Some(receiver), message);
             }
         }
         self.system.faulty_members.current = Some(faulty);
     }
 
-    fn is_unknown_to_any(&self, node: NodeId, hosts: &[usize]) -> bool {
-        let mut processes = hosts.iter().filter_map(|host| self.hosts[*host].process.as_ref());
-        processes.any(|process| process.node().members().iter().all(|member| member.node != node))
+    /// Whether Blixard promises to tolerate a message that arrives now. The lie of a stranger who has joined on the
+    /// way is that of a member.
+    pub(super) fn is_tolerated(&mut self, hosts: (usize, usize), id: u64, message: &Message) -> bool {
+        let is_lie = self.system.faulty_members.forged.contains(&id) && self.has_joined(message.from);
+        !is_lie && self.system.faulty_members.lets_through(hosts, id, &message.body)
     }
 
     /// Whether a stranger has joined, so that its key counts. A faulty member can invite one.
-    fn has_joined(&self, stranger: Identity) -> bool {
-        let has = |host: usize| {
-            let state = self.hosts[host].process.as_ref().and_then(|process| process.node().state());
-            state.is_some_and(|state| state.hosts.contains_key(&stranger.node))
-        };
-        stranger.node >= NodeId(FIRST_STRANGER) && (0..self.hosts.len()).any(has)
+    fn has_joined(&self, stranger: NodeId) -> bool {
+        // After a restart, a replica may be older than the host's directory.
+        let replicas = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node().state());
+        let mut states = replicas.chain(self.system.checkers.state());
+        stranger >= NodeId(FIRST_STRANGER) && states.any(|state| state.hosts.contains_key(&stranger))
     }
 
     /// The message of a new leader, with an entry that it commits at once.

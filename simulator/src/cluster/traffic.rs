@@ -69,13 +69,13 @@ impl Simulation<'_, Cluster> {
         message: Box<Message>,
     ) {
         let [kind, term, index, count, commit] = trace_values::message(&message);
-        let host = &mut self.hosts[number];
+        let host = &self.hosts[number];
         let is_home = host.node == to;
         let receives = is_home
             && !host.own.suspended
             && id > self.system.last_old_message
-            && self.system.faulty_members.lets_through((from, number), id, &message.body);
-        let Some(process) = host.process.as_mut().filter(|_| receives) else {
+            && self.is_tolerated((from, number), id, &message);
+        let Some(process) = self.hosts[number].process.as_mut().filter(|_| receives) else {
             if !is_home {
                 self.hit(ClusterProbe::MessageForLostNode);
             }

@@ -44,7 +44,7 @@ pub(super) fn start_words(trace: &TraceIndex<'_>, found: usize) -> String {
     let entry = &trace.entries[found];
     let (term, last) = (num(entry, "term"), num(entry, "last").max(num(entry, "snapshot")));
     match (trace.node_at(found), term, last) {
-        (node, 0, 0) => format!("host {node} started with an empty disk"),
+        (node, 0, 0) => format!("host {node} started without a Raft log"),
         (node, term, last) => format!("host {node} started in term {term}, with a log up to entry {last}"),
     }
 }

@@ -37,7 +37,11 @@ impl Rule for Directory {
         if let Input::Deliver(message, _) = input
             && let Body::Heartbeat(heartbeat) = &message.body
         {
-            let told = self.told.entry((message.from, heartbeat.nonce.process)).or_default();
+            let sender = (message.from, heartbeat.nonce.process);
+            // A leader follows one process of a host. It begins anew if a late heartbeat of another one arrives.
+            let processes = self.told.range_mut((message.from, 0)..=(message.from, u64::MAX));
+            processes.filter(|(other, _)| **other != sender).for_each(|(_, told)| told.acknowledged = 0);
+            let told = self.told.entry(sender).or_default();
             told.acknowledged = told.acknowledged.max(heartbeat.acknowledged);
             told.is_confirmed |= told.answers.contains(&heartbeat.acknowledged);
         }

@@ -309,6 +309,27 @@ fn new_leader_does_not_refuse_a_member_that_only_its_log_has() {
 }
 
 #[test]
+fn new_leader_admits_nobody_before_it_has_applied_its_log() {
+    let mut without_keys = Setup::new(&[1, 2, 3], 3);
+    (1..=3).for_each(|id| without_keys.host(id).spec = offer(id).with_key(None));
+    without_keys.log = vec![Action::AddHost { node: NodeId(2), incarnation: Incarnation(2), host: offer(2) }];
+    let mut with_inviter = Setup::new(&[1, 2, 3], 4);
+    with_inviter.host(4).leaving = true;
+    with_inviter.log = vec![Action::DropHost { node: NodeId(4) }];
+    for (mut setup, invited_by) in [(with_inviter, offer(4).key()), (without_keys, None)] {
+        setup.ack_max = SNAPSHOT;
+        let mut leader = setup.elect();
+        for _ in 0..2 {
+            let Input::Deliver(message, shown) = join(5, offer(5)) else { panic!("no message") };
+            leader.turn(Input::Deliver(message, Credentials { invited_by, ..shown }));
+            leader.resume_commits();
+        }
+        assert!(!leader.state().hosts.contains_key(&NodeId(5)), "invited by {invited_by:?}");
+        assert!(matches!(&leader.messages_to(5)[..], [answer] if answer.starts_with("refused")));
+    }
+}
+
+#[test]
 fn second_entry_that_marks_a_host_available_does_not_delay_its_loss() {
     let mut setup = with_lost_host();
     setup.log = vec![Action::MarkHostAvailable { node: NodeId(4) }];

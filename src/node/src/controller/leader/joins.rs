@@ -54,6 +54,10 @@ impl Leader<'_> {
         if is_unchanged {
             return self.welcome(node, ctx);
         }
+        if node != ctx.id() && !self.is_up_to_date() {
+            // The log may have keys that the check above did not see, or the removal of the inviter.
+            return;
+        }
         if self.is_joining(node) {
             return ctx.hit(Probe::JoinRepeated);
         }

@@ -57,6 +57,8 @@ impl Simulation<'_, Cluster> {
         let host = &mut self.hosts[number];
         let Some(process) = &mut host.process else { return };
         let sent = process.network().take();
+        // The followers may get an entry whose write never ends.
+        host.own.disk.inspect_batch(|batch| self.system.members.note_proposals(&batch.append));
         let result = host.own.persistence.sent_early(host.node, &sent);
         process.network().give_back(sent);
         self.fail_at_end(result);

@@ -222,6 +222,11 @@ impl SimDisk {
         std::mem::take(&mut self.0.borrow_mut().loaded)
     }
 
+    /// Shows the last batch, unless it was taken.
+    pub(crate) fn inspect_batch(&self, inspect: impl FnMut(&WriteBatch)) {
+        self.0.borrow().batch.iter().for_each(inspect);
+    }
+
     /// Takes the last batch, whether it was completed or not.
     pub(crate) fn take_batch(&self) -> Option<WriteBatch> {
         self.0.borrow_mut().batch.take()

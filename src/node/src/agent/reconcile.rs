@@ -108,6 +108,12 @@ impl Agent {
         match local.state {
             VmState::Idle if knows_assignments => self.decide_idle(local, now),
             VmState::Idle => None,
+            // The next assignments decide whether the VM starts again.
+            VmState::Preparing(_) | VmState::Purging(_)
+                if !knows_assignments && (local.ended_under.is_some() || local.unconfirmed.is_some()) =>
+            {
+                None
+            }
             VmState::Preparing(_) if local.must_run() => is_due(PREPARE_REPEAT).then_some(Decision::Prepare),
             VmState::Purging(_) if local.must_purge() => is_due(PREPARE_REPEAT).then_some(Decision::Purge),
             // The result is no longer needed, and the completion may be lost.
@@ -153,13 +159,6 @@ impl Agent {
         match local.unconfirmed {
             Some(run) if must_stop || !local.has_ended() => Some(Decision::Kill(run)),
             _ if local.must_purge() && is_due => Some(Decision::Purge),
-            // The next assignments decide whether the VM starts again, unless the host gets none any more.
-            _ if self.assignments == Assignments::Expired
-                && local.ended_under.is_some()
-                && !self.record.must_end_runs =>
-            {
-                None
-            }
             _ => local.assignment().is_none().then_some(Decision::Forget),
         }
     }

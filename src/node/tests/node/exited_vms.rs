@@ -1,6 +1,6 @@
 //! VMs that exit and are not to be restarted, such as jobs that run once.
 
-use crate::agent_fixture::{TTL, TestAgent, run, to_run_with_policy};
+use crate::agent_fixture::{TTL, TestAgent, prepared, run, to_run_with_policy};
 use crate::leader_fixture::Setup;
 use crate::prelude::*;
 use crate::state_fixture::{TestState, host};
@@ -125,6 +125,19 @@ fn vm_that_exits_without_a_lease_follows_its_restart_policy() {
     agent.assign(vec![job(false)]).run(secs(20)).expect_phase(Phase::Exited);
     let requests = agent.new_requests();
     assert!(!requests.iter().any(|request| request.starts_with("start")), "{requests:?}");
+}
+
+#[test]
+fn end_of_the_lease_during_a_preparation_kills_no_run() {
+    let mut agent = TestAgent::running(job(false));
+    agent.set_running([]).vm_exits(run(1, 1), Exit::PoweredOff, "").run(SECOND);
+    let updated =
+        || vec![Assignment { generation: Generation(9), ..to_run_with_policy(RestartPolicy::Always) }];
+    agent.assign(updated()).expect_requests(["prepare 1/1"]);
+    agent.leader = None;
+    agent.run(TTL + SECOND).expect_requests([]).complete(prepared());
+    agent.leader = Some(NodeId(1));
+    agent.assign(updated()).expect_requests(["start 1/1"]);
 }
 
 /// Otherwise, a host would remember each job that it has ever run.

@@ -349,7 +349,7 @@ fn without_keys_only_a_worker_with_a_lease_names_its_leader_to_an_unknown_member
     for (mut agent, named) in
         [(TestAgent::with_first_heartbeat(), None), (TestAgent::with_lease(), Some(NodeId(1)))]
     {
-        let heartbeat = Body::Heartbeat(agent.last_heartbeat().into());
+        let heartbeat = Body::Heartbeat(agent.last_heartbeat());
         for (from, expected) in [(2, Some(NodeId(1))), (8, named)] {
             let answer = agent.deliver(from, heartbeat.clone()).sent.pop();
             assert!(

@@ -70,6 +70,8 @@ struct Copy {
     vm: VmId,
     from: usize,
     to: usize,
+    /// The node ID of the new host when the copy began. With a new disk, it gets another one.
+    node: NodeId,
     /// The generation of the stopped VM.
     generation: Generation,
     /// The time of the last write. Known from [`Step::Copy`] on.
@@ -87,7 +89,7 @@ impl Move {
         self.id = RequestId { client: ClientId(self.rng.u64()), sequence: 1, born: known };
     }
 
-    fn request(&self, node: impl Fn(usize) -> NodeId) -> Option<Request> {
+    fn request(&self) -> Option<Request> {
         let (name, generation) = (self.vm.clone(), None);
         let write = match self.step {
             Step::Look | Step::AwaitStop | Step::Confirm(_) | Step::Check(_) => {
@@ -101,7 +103,7 @@ impl Move {
             }
             Step::Stop => Write::StopVm { name, generation },
             Step::Choose(copy) => {
-                Write::ChooseVolumes { name, node: node(copy.to), generation: Some(copy.generation) }
+                Write::ChooseVolumes { name, node: copy.node, generation: Some(copy.generation) }
             }
             Step::Start => Write::StartVm { name, generation },
         };
@@ -162,8 +164,7 @@ impl Simulation<'_, Cluster> {
         open.ticket = Ticket(TICKETS + moves.next_ticket);
         moves.next_ticket += 1;
         let (ticket, tries) = (open.ticket, open.tries);
-        let hosts = &self.hosts;
-        let request = open.request(|host| hosts[host].node);
+        let request = open.request();
         let to = open.rng.pick(&self.system.askable).copied();
         self.push(RETRY_AFTER, Event::System(ClusterEvent::VolumeMove { number, tries }));
         if let (Some(request), Some(to)) = (request, to) {
@@ -241,7 +242,8 @@ impl Simulation<'_, Cluster> {
 
     fn begin_copy(&self, vm: &VmView, from: Option<usize>, to: Option<usize>) -> Option<Copy> {
         let (from, to) = (from?, to?);
-        let copy = Copy { vm: vm.id, from, to, generation: vm.generation, written: Time(0) };
+        let node = self.hosts[to].node;
+        let copy = Copy { vm: vm.id, from, to, node, generation: vm.generation, written: Time(0) };
         self.hosts[to].own.hypervisor.get().lock_volumes(vm.id).then_some(copy)
     }
 

@@ -11,6 +11,7 @@ use super::{Check, Status};
 use crate::hypervisor::pools::{self, Pools};
 use crate::hypervisor::{disks, microvm_nix, passt, qemu, tool};
 use crate::supervise::cgroup::parent;
+use crate::supervise::process_tree::kernel_lists_children;
 
 /// How long a program may take to print its version.
 const VERSION_MAX: Duration = Duration::from_secs(5);
@@ -103,6 +104,14 @@ pub(super) fn all(data_dir: &Path) -> Vec<Check> {
             cgroup(),
             "VMs are in the daemon's cgroup, so they end if all processes of its unit are killed",
             "mount cgroup v2 and delegate a subtree to the daemon (systemd: Delegate=yes), or set KillMode=process",
+        ),
+        warning(
+            "children",
+            kernel_lists_children()
+                .then(|| "the kernel lists the children of each process".into())
+                .ok_or("/proc/thread-self/children does not exist".into()),
+            "freezing VMs is slow, so a short outage of the network may restart them",
+            "use a kernel with CONFIG_PROC_CHILDREN",
         ),
         warning(
             "systemd",

@@ -17,8 +17,8 @@ use super::vm::Vm;
 use super::{SECOND, boot_time};
 use crate::hypervisor::supervisor_protocol::{EndKind, Ended, Phase, Request};
 
-/// How long each of the two steps may take. The daemon kills the VM half a second after its deadline.
-const STEP_MAX: u64 = SECOND / 5;
+/// How long both steps may take together. The daemon kills the VM half a second after its deadline.
+const FREEZE_MAX: u64 = 2 * SECOND / 5;
 
 /// How often the supervisor of a VM that has no deadline to come checks whether a daemon can ever come
 /// back.
@@ -27,11 +27,12 @@ pub(super) const LOOK_EVERY: u64 = 5 * SECOND;
 impl Supervisor {
     /// Freezes the VM. Returns `false` if that is not possible, and the VM must be killed.
     pub(super) fn freeze(&mut self, vm: &mut Vm) -> bool {
+        let until = boot_time() + FREEZE_MAX;
         // A VM that starts or stops has no state worth keeping.
-        if self.phase != Phase::Running || !self.pause_for_freeze(vm) {
+        if self.phase != Phase::Running || !self.pause_for_freeze(vm, until) {
             return false;
         }
-        self.frozen = stop_all(boot_time() + STEP_MAX);
+        self.frozen = stop_all(until);
         if self.frozen {
             self.send_status();
         }
@@ -39,12 +40,13 @@ impl Supervisor {
     }
 
     /// Lets the hypervisor pause the guest, if it can. Returns `false` if it does not answer.
-    fn pause_for_freeze(&mut self, vm: &mut Vm) -> bool {
-        let until = boot_time() + STEP_MAX;
+    fn pause_for_freeze(&mut self, vm: &mut Vm, until: u64) -> bool {
         if self.paused || vm.controller.request(Action::Pause, boot_time()).is_err() {
             return true;
         }
-        while boot_time() < until {
+        loop {
+            // On a busy host, the answer may have come long before this process runs again.
+            let is_last_try = boot_time() >= until;
             for event in vm.controller.poll(boot_time()) {
                 match event {
                     ControlEvent::Done(Action::Pause) => {
@@ -57,11 +59,10 @@ impl Supervisor {
                 }
             }
             let due = vm.controller.due().map_or(until, |due| due.min(until));
-            if self.wait(&vm.controller.fds(), due).is_err() {
+            if is_last_try || self.wait(&vm.controller.fds(), due).is_err() {
                 return false;
             }
         }
-        false
     }
 
     /// Lets a frozen VM continue. A VM that was paused before stays paused.

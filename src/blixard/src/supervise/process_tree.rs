@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -55,21 +56,48 @@ pub(super) fn reap_orphans(others: &[Pid]) {
 /// The children of this process. Their IDs cannot be reused before this process has waited for
 /// them.
 fn children() -> Vec<Pid> {
-    let mut found = Vec::new();
-    for thread in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
-        match fs::read_to_string(thread.path().join("children")) {
-            Ok(list) => found.extend(list.split_whitespace().filter_map(parse_pid)),
-            Err(_) => return children_by_search(),
-        }
-    }
-    found
+    Children::now().of(getpid())
 }
 
-/// For kernels without `CONFIG_PROC_CHILDREN`.
-fn children_by_search() -> Vec<Pid> {
-    all_pids()
-        .filter(|pid| parent_and_start_time(*pid).is_some_and(|(parent, _)| parent == getpid()))
-        .collect()
+/// Where the children of a process are found.
+enum Children {
+    /// In the kernel's list for each thread.
+    Listed,
+    /// Among all processes of the host, each with its parent. For kernels without `CONFIG_PROC_CHILDREN`.
+    ///
+    /// If many supervisors search at once, they miss the time in which they must freeze their VMs.
+    Searched(Vec<(Pid, Pid)>),
+}
+
+impl Children {
+    fn now() -> Self {
+        if kernel_lists_children() { Self::Listed } else { Self::search() }
+    }
+
+    fn search() -> Self {
+        Self::Searched(all_pids().filter_map(|pid| Some((pid, parent_and_start_time(pid)?.0))).collect())
+    }
+
+    fn of(&self, parent: Pid) -> Vec<Pid> {
+        match self {
+            Self::Listed => {
+                let lists: String = thread_files(parent, "children").collect();
+                lists.split_whitespace().filter_map(parse_pid).collect()
+            }
+            Self::Searched(all) => all.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| *pid).collect(),
+        }
+    }
+}
+
+pub(crate) fn kernel_lists_children() -> bool {
+    Path::new("/proc/thread-self/children").exists()
+}
+
+/// The text of the file `name` of each thread of a process.
+fn thread_files(pid: Pid, name: &str) -> impl Iterator<Item = String> {
+    let threads =
+        fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
+    threads.filter_map(move |thread| fs::read_to_string(thread.path().join(name)).ok())
 }
 
 /// Sends `signal` to all descendants, including those that are created meanwhile.
@@ -95,27 +123,30 @@ pub(super) fn signal_all(signal: Signal) {
     }
 }
 
-/// Stops all descendants. Returns whether none of their threads executes any more, at the latest at
+/// Stops all descendants. Returns whether none of their threads executes any more. The last try begins at
 /// `until`.
 pub(super) fn stop_all(until: u64) -> bool {
+    let mut pause = Duration::from_millis(1);
     loop {
+        let is_last_try = boot_time() >= until;
         signal_all(Signal::STOP);
-        if descendants().iter().all(|(pid, _)| is_stopped(*pid)) {
+        // The kernel's lists are only complete while the processes are stopped, so they are read again.
+        let found = descendants();
+        if found.iter().all(|(pid, _)| is_stopped(*pid)) && descendants() == found {
             return true;
         }
-        if boot_time() >= until {
+        if is_last_try {
             return false;
         }
-        thread::sleep(Duration::from_millis(1));
+        // A process needs a CPU to stop, and all supervisors of the host compete for it now.
+        pause *= 4;
+        thread::sleep(pause.min(Duration::from_nanos(until.saturating_sub(boot_time()))));
     }
 }
 
 /// Whether all threads of a process are stopped or dead.
 fn is_stopped(pid: Pid) -> bool {
-    let threads =
-        fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
-    threads.into_iter().all(|thread| {
-        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+    thread_files(pid, "stat").all(|stat| {
         // The state comes after the name, which ends at the last bracket.
         let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
         state.is_none_or(|state| "TtZX".contains(state))
@@ -124,22 +155,20 @@ fn is_stopped(pid: Pid) -> bool {
 
 /// All descendants of this process, with their start times.
 pub(super) fn descendants() -> Vec<(Pid, u64)> {
-    let all: Vec<(Pid, Pid, u64)> = all_pids()
-        .filter_map(|pid| parent_and_start_time(pid).map(|(parent, started_at)| (pid, parent, started_at)))
-        .collect();
+    let children = Children::now();
     let mut family = BTreeSet::from([getpid().as_raw_nonzero()]);
-    let mut found = Vec::new();
-    loop {
-        let before = found.len();
-        for (pid, parent, started_at) in &all {
-            if family.contains(&parent.as_raw_nonzero()) && family.insert(pid.as_raw_nonzero()) {
-                found.push((*pid, *started_at));
-            }
-        }
-        if found.len() == before {
-            return found;
+    let (mut found, mut next) = (Vec::new(), children.of(getpid()));
+    while let Some(pid) = next.pop() {
+        // Another process may have got this ID since it was listed.
+        if let Some((parent, started_at)) = parent_and_start_time(pid)
+            && family.contains(&parent.as_raw_nonzero())
+            && family.insert(pid.as_raw_nonzero())
+        {
+            found.push((pid, started_at));
+            next.extend(children.of(pid));
         }
     }
+    found
 }
 
 fn all_pids() -> impl Iterator<Item = Pid> {
@@ -173,7 +202,7 @@ mod tests {
     #[test]
     fn child_is_found_with_and_without_kernel_support() {
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
-        let (fast, slow) = (children(), children_by_search());
+        let (fast, slow) = (children(), Children::search().of(getpid()));
         child.kill().unwrap();
         child.wait().unwrap();
         let pid = Pid::from_child(&child);

@@ -17,8 +17,8 @@ use blixard::hypervisor::run_dir::{Control, Plan};
 use blixard::hypervisor::{Backends, Config, Sink};
 use blixard::supervise::boot_time;
 use blixard_node::config::Settings;
-use blixard_node::hypervisor::{Done, Exit, HypervisorError, HypervisorRequest};
-use blixard_node::ids::OpId;
+use blixard_node::hypervisor::{Done, Exit, HypervisorError, HypervisorRequest, Run, RunState, RunView};
+use blixard_node::ids::{OpId, VmId};
 use blixard_node::input::Input;
 use blixard_node::spec::VmSpec;
 use blixard_node::time::{Duration, Time};
@@ -178,6 +178,27 @@ fn vm_without_a_deadline_ends_with_the_data_of_its_node() {
         fs::remove_dir_all(host.state()).unwrap();
         eventually("the VM is dead", || host.living().is_empty());
     }
+}
+
+/// All VMs of a host have the same deadline, so all supervisors work at the same moment.
+#[test]
+fn many_vms_are_frozen_at_once_and_none_is_killed() {
+    let count = std::env::var("BLIXARD_TEST_VMS").map_or(60, |count| count.parse().unwrap());
+    let mut host = Host::new();
+    let spec = planned(&host.plan("exec sleep 1000"));
+    let Settings { lease_ttl, kill_grace, .. } = Settings::default();
+    let runs: Vec<_> = (1..=count).map(|vm| Run { vm: VmId(vm), ..RUN }).collect();
+    for run in &runs {
+        assert_eq!(host.start_for(*run, &spec, lease_ttl), Ok(Done::Started));
+    }
+    let deadline = Time(boot_time()) + lease_ttl;
+    host.submit(HypervisorRequest::Extend { runs: runs.clone(), deadline, kill_grace });
+    std::thread::sleep(StdDuration::from_nanos(lease_ttl.0));
+    let frozen = Done::Listed(runs.iter().map(|&run| RunView { run, state: RunState::Frozen }).collect());
+    eventually("all VMs are frozen", || host.call(HypervisorRequest::List).as_ref() == Ok(&frozen));
+    println!("{count} VMs were frozen {} ms after their deadline", (boot_time() - deadline.0) / 1_000_000);
+    runs.into_iter().for_each(|run| host.stop(run));
+    host.assert_nothing_left();
 }
 
 #[test]

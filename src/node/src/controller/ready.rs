@@ -123,6 +123,8 @@ impl Controller {
                     message.context = self.consensus.vote_context(ctx.now.boot).to_vec().into();
                     ctx.send(to, Body::Raft(Box::new(message)));
                 }
+                // The leader has stepped down since Raft queued the message.
+                MessageType::MsgSnapshot if !self.consensus.is_leader() => {}
                 MessageType::MsgSnapshot => self.transfers.begin(message, ctx),
                 MessageType::MsgAppend => {
                     let message = ctx.message(Body::Raft(Box::new(message)));

@@ -142,6 +142,8 @@ impl Node {
         credentials: Credentials,
         out: &mut Effects,
     ) {
+        let is_of_member =
+            cluster != ClusterId(0) && self.lists(peer.node) && self.has_right_key(peer.node, credentials);
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         if !self.join.is_member(ctx.me) {
             return;
@@ -153,6 +155,10 @@ impl Node {
             return;
         }
         if let Some(mut leader) = self.controller.as_leader() {
+            if is_of_member && let Err(reason) = spec.validate() {
+                // The member would take a refusal for its removal, and end its VMs.
+                return ctx.report_invalid(peer.node, reason);
+            }
             return leader.join(peer, spec, credentials, ctx);
         }
         let needs_invite = self.recorded_key(self.id()).is_some() && !self.lists(peer.node);

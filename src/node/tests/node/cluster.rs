@@ -291,10 +291,14 @@ impl Cluster {
     }
 
     pub(crate) fn turn(&mut self, id: u64, input: Input) {
+        self.turn_of(id, vec![input]);
+    }
+
+    pub(crate) fn turn_of(&mut self, id: u64, inputs: Vec<Input>) {
         let now = clock(self.now);
         let Some(machine) = self.machines.get_mut(&id) else { return };
         let Some(node) = &mut machine.node else { return };
-        let out = turn_of(node, now, vec![input]);
+        let out = turn_of(node, now, inputs);
         self.hard_state_writes += u64::from(out.writes.hard_state.is_some());
         let WriteBatch { snapshot, snapshot_written, snapshot_part, .. } = &out.writes;
         let rest = snapshot.as_ref().map(|snapshot| snapshot.data.len() - *snapshot_written as usize);

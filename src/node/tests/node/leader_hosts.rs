@@ -252,6 +252,16 @@ fn join_with_the_id_of_another_or_removed_host_is_refused() {
 }
 
 #[test]
+fn invalid_offer_is_refused_only_if_its_host_is_new() {
+    let mut leader = Setup::new(&[1, 2, 3], 4).lead();
+    for id in [4, 5] {
+        leader.turn(join(id, HostSpec { address: "a b".into(), ..offer(id) }));
+    }
+    assert_eq!((leader.messages_to(4), leader.messages_to(5)), (vec![], vec!["refused"]));
+    assert_eq!(leader.proposals(), Vec::<String>::new());
+}
+
+#[test]
 fn host_that_returns_too_small_for_its_vms_keeps_its_old_capacity() {
     let mut setup = Setup::new(&[1, 2, 3], 4);
     setup.vm("web", spec(), Some(4));

@@ -158,6 +158,34 @@ fn snapshot_is_accepted_from_a_newer_term_and_refused_from_an_older_one() {
 }
 
 #[test]
+fn leader_that_steps_down_in_the_same_turn_begins_no_snapshot_transfer() {
+    for steps_down in [false, true] {
+        let raft = RaftConfig { snapshot_every: 20, keep_entries: 5, ..RaftConfig::default() };
+        let (mut cluster, leader, [other, behind]) = Cluster::three_with_raft(raft);
+        let (term, last) =
+            (cluster.node(leader).consensus().term, cluster.node(behind).consensus().last_index);
+        cluster.isolate(behind);
+        for count in 0..60 {
+            cluster.write(create(&format!("vm{count}"), spec())).unwrap();
+        }
+        let answer = |from, term| {
+            let (msg_type, index) = (MessageType::MsgAppendResponse, last + 1);
+            let rejection =
+                eraftpb::Message { msg_type, index, reject: true, reject_hint: last, ..Default::default() };
+            cluster.message_from(
+                from,
+                Body::Raft(Box::new(eraftpb::Message { from, to: leader, term, ..rejection })),
+            )
+        };
+        let inputs = vec![answer(behind, term), answer(other, term + u64::from(steps_down))];
+        cluster.sent = Some(Vec::new());
+        cluster.turn_of(leader, inputs);
+        let mut sent = cluster.sent.take().unwrap().into_iter();
+        assert_eq!(sent.any(|(.., message)| matches!(message.body, Body::SnapshotChunk(_))), !steps_down);
+    }
+}
+
+#[test]
 fn request_that_is_logged_twice_is_applied_once() {
     let (mut cluster, leader, followers) = Cluster::three();
     cluster.write(create("before", spec())).unwrap();

@@ -2,6 +2,8 @@
 //! longer lead to the same situation. Bugs with a simple cause have a test in
 //! `src/node/tests/node/`, too.
 
+use std::sync::Mutex;
+
 use blixard_sim::cluster::Blixard;
 use blixard_sim::engine::SystemUnderTest as _;
 use blixard_sim::output;
@@ -57,10 +59,18 @@ fn bugs_found_by_shipped_scenarios_do_not_return() {
 /// explain the bug.
 #[test]
 fn bugs_found_by_random_scenarios_do_not_return() {
-    for scenario in load_all("tests/regressions") {
-        let seed = scenario.name.rsplit('-').next().and_then(|seed| seed.parse().ok());
-        holds(&scenario, seed.expect("the name ends with the seed"), &scenario.description);
-    }
+    let scenarios = Mutex::new(load_all("tests/regressions"));
+    let run_all = || {
+        for scenario in std::iter::from_fn(|| scenarios.lock().unwrap().pop()) {
+            let seed = scenario.name.rsplit('-').next().and_then(|seed| seed.parse().ok());
+            holds(&scenario, seed.expect("the name ends with the seed"), &scenario.description);
+        }
+    };
+    // Alone, it takes longer than all other tests of this binary.
+    std::thread::scope(|scope| {
+        scope.spawn(run_all);
+        run_all();
+    });
 }
 
 /// Found by proptest. The simulator did not know the members of a cluster that had never changed

@@ -1,5 +1,6 @@
 //! Cleanup after a run whose supervisor died: kills the remaining processes and records the end.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -12,20 +13,34 @@ use super::run_dir::{RunDir, StateDir, TOKEN_VAR};
 use super::supervisor_protocol::{EndKind, Ended};
 use crate::supervise::cgroup;
 
-/// Kills every process that is in the run's cgroup, has the run's token in its environment, or has
-/// the VM's lock open. They may take a moment to die.
+/// A run whose processes must die, with its folder and its token.
+pub(super) type Target<'a> = (Run, &'a RunDir, Option<&'a str>);
+
+/// Kills every process that is in the cgroup of one of these runs, has its token in its environment, or has
+/// its VM's lock open. They may take a moment to die.
 ///
+/// This searches all processes of the host. One search for each run would miss the deadlines of many VMs.
 /// A process that dropped the token and the lock, in a run without a cgroup, is not found.
-pub(super) fn kill_processes(state: &StateDir, run: Run, dir: &RunDir, token: Option<&str>) {
-    if let Some(cgroup) = dir.cgroup() {
-        cgroup::kill(&cgroup);
+pub(super) fn kill_processes(state: &StateDir, runs: &[Target<'_>]) {
+    if runs.is_empty() {
+        return;
     }
-    kill_by_token_or_lock(token, &state.lock_path(run));
+    runs.iter().filter_map(|(_, dir, _)| dir.cgroup()).for_each(|cgroup| cgroup::kill(&cgroup));
+    let tokens = runs.iter().filter_map(|(.., token)| token.map(str::as_bytes)).collect();
+    let locks = runs.iter().filter_map(|(run, ..)| inode(&state.lock_path(*run))).collect();
+    kill_by_token_or_lock(&tokens, &locks);
 }
 
-fn kill_by_token_or_lock(token: Option<&str>, lock: &Path) {
-    let variable = token.map(|token| format!("{TOKEN_VAR}={token}"));
-    let lock = fs::metadata(lock).ok().map(|file| (file.dev(), file.ino()));
+fn kill_by_token_or_lock(tokens: &BTreeSet<&[u8]>, locks: &BTreeSet<(u64, u64)>) {
+    // The token finds almost all, and is much faster to check than open files.
+    kill_if(|process| has_token(process, tokens));
+    if !locks.is_empty() {
+        kill_if(|process| has_own_files(process) && has_open(process, locks));
+    }
+}
+
+/// `must_die` gets the folder of a process in `/proc`.
+fn kill_if(must_die: impl Fn(&Path) -> bool) {
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = process.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
         let Some(pid) = pid.filter(|pid| *pid != getpid()) else {
@@ -35,10 +50,7 @@ fn kill_by_token_or_lock(token: Option<&str>, lock: &Path) {
         let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else {
             continue;
         };
-        let path = process.path();
-        if variable.as_ref().is_some_and(|variable| has_variable(&path, variable.as_bytes()))
-            || lock.is_some_and(|lock| has_own_files(&path) && has_open(&path, lock))
-        {
+        if must_die(&process.path()) {
             let _ = pidfd_send_signal(&pidfd, Signal::KILL);
         }
     }
@@ -51,14 +63,20 @@ fn has_own_files(process: &Path) -> bool {
     !theirs.is_empty() && theirs != arguments(Path::new("/proc/self"))
 }
 
-fn has_variable(process: &Path, variable: &[u8]) -> bool {
+fn has_token(process: &Path, tokens: &BTreeSet<&[u8]>) -> bool {
     let environment = fs::read(process.join("environ")).unwrap_or_default();
-    environment.split(|byte| *byte == 0).any(|entry| entry == variable)
+    let entries = environment.split(|byte| *byte == 0);
+    let mut found = entries.filter_map(|entry| entry.strip_prefix(TOKEN_VAR.as_bytes())?.strip_prefix(b"="));
+    found.any(|token| tokens.contains(token))
 }
 
-fn has_open(process: &Path, inode: (u64, u64)) -> bool {
-    let mut files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-    files.any(|fd| fs::metadata(fd.path()).is_ok_and(|file| (file.dev(), file.ino()) == inode))
+fn has_open(process: &Path, inodes: &BTreeSet<(u64, u64)>) -> bool {
+    let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+    files.filter_map(|fd| inode(&fd.path())).any(|inode| inodes.contains(&inode))
+}
+
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
 }
 
 /// Whether processes are left in the run's cgroup. They may have closed the lock.
@@ -113,7 +131,7 @@ mod tests {
                 std::thread::yield_now();
             }
         }
-        kill_by_token_or_lock(Some("cafe"), &lock);
+        kill_by_token_or_lock(&[&b"cafe"[..]].into(), &[inode(&lock).unwrap()].into());
         assert_eq!(with_token.wait().unwrap().signal(), Some(9));
         assert_eq!(with_lock.wait().unwrap().signal(), Some(9));
         assert!(unrelated.try_wait().unwrap().is_none());

@@ -399,8 +399,14 @@ impl HostThread {
         });
         let now = boot_time();
         let vms: Vec<VmId> = self.running.keys().copied().collect();
-        for id in vms {
+        for &id in &vms {
             if let Some(ended) = self.poll_supervisor(id, now) {
+                self.finish_run(id, &ended);
+            }
+        }
+        self.kill_unsupervised(now);
+        for id in vms {
+            if let Some(ended) = self.clean_up_after_supervisor(id) {
                 self.finish_run(id, &ended);
             }
         }
@@ -459,24 +465,25 @@ impl HostThread {
             let what = format!("{what}: its supervisor did not answer, and may be too old");
             complete(op, Err(HypervisorError::Unsupported { what }));
         }
-        if vm.supervisor_lost {
-            return self.clean_up_after_supervisor(id);
-        }
-        if now >= vm.kill_at() {
-            warn!(vm = %id, epoch = %vm.run.epoch, "killing the VM: its supervisor missed the deadline");
-            cleanup::kill_processes(&self.state, vm.run, &vm.dir, Some(&vm.token));
-            vm.retry_kill_at(now + 10 * RETRY);
-        }
-        None
+        if vm.supervisor_lost { vm.dir.end() } else { None }
     }
 
-    /// Kills what a dead supervisor left behind. Returns the end of the run once nothing is left.
-    fn clean_up_after_supervisor(&mut self, id: VmId) -> Option<Ended> {
-        let vm = self.running.get_mut(&id)?;
-        if let Some(ended) = vm.dir.end() {
-            return Some(ended);
+    /// Kills the processes of all VMs whose supervisors are dead or have missed the deadline.
+    fn kill_unsupervised(&mut self, now: u64) {
+        let mut runs = Vec::new();
+        for (id, vm) in self.running.iter_mut().filter(|(_, vm)| vm.supervisor_lost || now >= vm.kill_at()) {
+            if !vm.supervisor_lost {
+                warn!(vm = %id, epoch = %vm.run.epoch, "killing the VM: its supervisor missed the deadline");
+                vm.retry_kill_at(now + 10 * RETRY);
+            }
+            runs.push((vm.run, &vm.dir, Some(vm.token.as_str())));
         }
-        cleanup::kill_processes(&self.state, vm.run, &vm.dir, Some(&vm.token));
+        cleanup::kill_processes(&self.state, &runs);
+    }
+
+    /// Returns the end of a run whose supervisor is dead, once none of its processes is left.
+    fn clean_up_after_supervisor(&mut self, id: VmId) -> Option<Ended> {
+        let vm = self.running.get_mut(&id).filter(|vm| vm.supervisor_lost)?;
         if cleanup::has_processes_in_cgroup(&vm.dir) {
             return None;
         }

@@ -180,27 +180,6 @@ fn vm_without_a_deadline_ends_with_the_data_of_its_node() {
     }
 }
 
-/// All VMs of a host have the same deadline, so all supervisors work at the same moment.
-#[test]
-fn many_vms_are_frozen_at_once_and_none_is_killed() {
-    let count = std::env::var("BLIXARD_TEST_VMS").map_or(60, |count| count.parse().unwrap());
-    let mut host = Host::new();
-    let spec = planned(&host.plan("exec sleep 1000"));
-    let Settings { lease_ttl, kill_grace, .. } = Settings::default();
-    let runs: Vec<_> = (1..=count).map(|vm| Run { vm: VmId(vm), ..RUN }).collect();
-    for run in &runs {
-        assert_eq!(host.start_for(*run, &spec, lease_ttl), Ok(Done::Started));
-    }
-    let deadline = Time(boot_time()) + lease_ttl;
-    host.submit(HypervisorRequest::Extend { runs: runs.clone(), deadline, kill_grace });
-    std::thread::sleep(StdDuration::from_nanos(lease_ttl.0));
-    let frozen = Done::Listed(runs.iter().map(|&run| RunView { run, state: RunState::Frozen }).collect());
-    eventually("all VMs are frozen", || host.call(HypervisorRequest::List).as_ref() == Ok(&frozen));
-    println!("{count} VMs were frozen {} ms after their deadline", (boot_time() - deadline.0) / 1_000_000);
-    runs.into_iter().for_each(|run| host.stop(run));
-    host.assert_nothing_left();
-}
-
 #[test]
 fn cleanup_runs_after_killed_supervisor() {
     let mut host = Host::new();
@@ -546,4 +525,59 @@ fn hidden_process_of_a_killed_supervisor_ends_when_the_daemon_returns() {
     assert_eq!(cmdline(&hidden), "");
     assert!(!cgroup.exists());
     host.assert_nothing_left();
+}
+
+// ---- many VMs
+
+/// Starts many VMs, and returns their runs and their deadline. It is the same for all VMs of a host.
+fn start_many(host: &mut Host) -> (Vec<Run>, Time) {
+    let count = std::env::var("BLIXARD_TEST_VMS").map_or(60, |count| count.parse().unwrap());
+    let spec = planned(&host.plan("exec sleep 1000"));
+    let Settings { lease_ttl, kill_grace, .. } = Settings::default();
+    let runs: Vec<_> = (1..=count).map(|vm| Run { vm: VmId(vm), ..RUN }).collect();
+    for run in &runs {
+        assert_eq!(host.start_for(*run, &spec, lease_ttl), Ok(Done::Started));
+    }
+    let deadline = Time(boot_time()) + lease_ttl;
+    host.submit(HypervisorRequest::Extend { runs: runs.clone(), deadline, kill_grace });
+    until_all_are(host, &runs, RunState::Running);
+    (runs, deadline)
+}
+
+fn until_all_are(host: &mut Host, runs: &[Run], state: RunState) {
+    let all = Done::Listed(runs.iter().map(|&run| RunView { run, state }).collect());
+    eventually(&format!("all VMs are {state:?}"), || host.call(HypervisorRequest::List).as_ref() == Ok(&all));
+}
+
+#[test]
+fn many_vms_are_frozen_at_once_and_none_is_killed() {
+    let mut host = Host::new();
+    let (runs, deadline) = start_many(&mut host);
+    until_all_are(&mut host, &runs, RunState::Frozen);
+    println!("{} VMs were frozen {} after their deadline", runs.len(), Time(boot_time()).since(deadline));
+    runs.into_iter().for_each(|run| host.stop(run));
+    host.assert_nothing_left();
+}
+
+#[test]
+fn many_vms_whose_supervisors_hang_are_killed_in_time() {
+    let mut host = Host::new();
+    let (runs, deadline) = start_many(&mut host);
+    let mut vms = Vec::new();
+    eventually("all VMs are found", || {
+        vms = host.processes(|_, cmdline| cmdline.starts_with("sleep"));
+        vms.len() == runs.len()
+    });
+    for supervisor in host.processes(|_, cmdline| cmdline.contains("supervise")) {
+        signal(supervisor, Signal::STOP);
+    }
+    // On a slow machine, supervisors may have frozen their VMs before they were stopped.
+    let executes = |pid: &i32| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
+        stat.is_ok_and(|stat| !stat.contains(") Z ") && !stat.contains(") T "))
+    };
+    eventually("no VM executes", || !vms.iter().any(executes));
+    let late = Time(boot_time()).since(deadline);
+    println!("{} VMs were dead {late} after their deadline", runs.len());
+    assert!(late < Settings::default().kill_grace, "other hosts may have started them");
 }

@@ -73,7 +73,7 @@ impl HostThread {
     fn kill_unknown(&self, run: Run, dir: &RunDir) -> io::Result<File> {
         let began = Instant::now();
         while began.elapsed() < KILL_LIMIT {
-            cleanup::kill_processes(&self.state, run, dir, None);
+            cleanup::kill_processes(&self.state, &[(run, dir, None)]);
             if let Some(lock) = self.state.try_lock(run)?.filter(|_| !cleanup::has_processes_in_cgroup(dir)) {
                 return Ok(lock);
             }
@@ -101,7 +101,7 @@ impl HostThread {
             // The host thread adopts the run, finds no supervisor, and cleans up.
             return None;
         }
-        cleanup::kill_processes(&self.state, run, dir, Some(&record.token));
+        cleanup::kill_processes(&self.state, &[(run, dir, Some(&record.token))]);
         Some(cleanup::finish(&self.state, run, dir, &lock, "its supervisor was killed"))
     }
 }

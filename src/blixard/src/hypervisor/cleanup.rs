@@ -19,7 +19,7 @@ pub(super) type Target<'a> = (Run, &'a RunDir, Option<&'a str>);
 /// Kills every process that is in the cgroup of one of these runs, has its token in its environment, or has
 /// its VM's lock open. They may take a moment to die.
 ///
-/// This searches all processes of the host. One search for each run would miss the deadlines of many VMs.
+/// This searches all processes of the host. A search for each run would miss the deadlines of many VMs.
 /// A process that dropped the token and the lock, in a run without a cgroup, is not found.
 pub(super) fn kill_processes(state: &StateDir, runs: &[Target<'_>]) {
     if runs.is_empty() {

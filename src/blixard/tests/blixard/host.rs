@@ -284,7 +284,8 @@ impl<K> Host<K> {
 impl<K> Drop for Host<K> {
     fn drop(&mut self) {
         self.backends = None;
-        for pid in self.processes(|_, _| true) {
+        // The second search finds the children that were created during the first.
+        for pid in (0..2).flat_map(|_| self.processes(|_, _| true)) {
             signal(pid, Signal::KILL);
         }
     }

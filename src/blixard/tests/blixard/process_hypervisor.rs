@@ -60,7 +60,8 @@ impl Kind for Process {
 
     fn is_vm(cmdline: &str) -> bool {
         let has = |word: &str| cmdline.split('\0').any(|arg| arg == word);
-        has("--guest") || !has("supervise")
+        // A supervisor that exits after its environment was read has no command line.
+        has("--guest") || !cmdline.is_empty() && !has("supervise")
     }
 
     fn kept(_: &Host) -> Vec<String> {
@@ -86,7 +87,7 @@ impl Host {
     }
 
     fn supervisors(&self) -> Vec<i32> {
-        self.processes(|_, cmdline| !Process::is_vm(cmdline))
+        self.processes(|_, cmdline| !cmdline.is_empty() && !Process::is_vm(cmdline))
     }
 }
 

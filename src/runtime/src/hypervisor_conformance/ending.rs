@@ -28,7 +28,7 @@ fn ignored_stop<B: Bench>(t: &mut Trial<B>) {
     }
     // The guest may need a moment before it ignores signals.
     t.pass(QUIET);
-    let grace = Duration::from_millis(700);
+    let grace = Duration::from_millis(1_500);
     let asked = t.bench.now();
     let op = t.submit(HypervisorRequest::Stop { run: RUN, grace });
     t.pass(QUIET);

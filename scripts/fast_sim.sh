@@ -4,16 +4,13 @@
 #   scripts/fast_sim.sh
 #   target/fast/blixard-sim explore --time 8h
 #
-# The runs are the same as with any other build. Takes about ten minutes on two cores. Needs the
-# llvm-profdata of rustc's LLVM version: run `rustup component add llvm-tools`, or set LLVM_PROFDATA.
+# The runs are the same as with any other build. The first build takes about ten minutes on two cores.
+# Later ones use the same profile; delete target/fast after large changes. Needs the llvm-profdata of
+# rustc's LLVM version: run `rustup component add llvm-tools`, or set LLVM_PROFDATA.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 host=$(rustc -vV | sed -n 's/^host: //p')
 profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
-if ! command -v "$profdata" >/dev/null; then
-    echo "fast_sim: $profdata not found. Run \"rustup component add llvm-tools\", or set LLVM_PROFDATA." >&2
-    exit 2
-fi
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/fast")
 built=$work/$host/release/blixard-sim
 
@@ -23,12 +20,20 @@ build() {
         cargo build --locked --release --target "$host" --target-dir "$work" -p blixard-sim
 }
 
+make_profile() {
+    if ! command -v "$profdata" >/dev/null; then
+        echo "fast_sim: $profdata not found. Run \"rustup component add llvm-tools\", or set LLVM_PROFDATA." >&2
+        exit 2
+    fi
+    build "-Cprofile-generate=$work/counts"
+    rm -rf "$work/counts"
+    "$built" explore --seed 1 --runs 300 --jobs 1 >&2
+    "$profdata" merge --output "$work/profile" "$work/counts"
+}
+
 # If a step fails, nobody must search with the build of an earlier commit.
 rm -f "$work/blixard-sim"
-build "-Cprofile-generate=$work/counts"
-rm -rf "$work/counts"
-"$built" explore --seed 1 --runs 300 --jobs 1 >&2
-"$profdata" merge --output "$work/profile" "$work/counts"
+[ -s "$work/profile" ] || make_profile
 build "-Cprofile-use=$work/profile"
 cp "$built" "$work/blixard-sim"
 echo "$work/blixard-sim"

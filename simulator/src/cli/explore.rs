@@ -166,15 +166,16 @@ impl ExploreArgs {
             }
         }
         let (runs, features, failures) = (search.runs(), search.features(), search.failures());
-        let inconclusive = search.inconclusive();
+        let (inconclusive, trace) = (search.inconclusive(), format!("{:016x}", search.trace_hash()));
         if self.json {
             print::line(json!({
                 "type": "summary", "runs": runs, "features": features, "inconclusive": inconclusive,
-                "failures": failures, "origins": search.origins(),
+                "failures": failures, "trace": trace, "origins": search.origins(),
             }));
         } else {
             print::line(format_args!(
-                "runs         {runs}\nfeatures     {features}\ninconclusive {inconclusive}\nfailed       {failures}"
+                "runs         {runs}\nfeatures     {features}\ninconclusive {inconclusive}\nfailed       {failures}\n\
+                 trace        {trace}"
             ));
         }
         Ok(())

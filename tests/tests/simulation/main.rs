@@ -1,6 +1,7 @@
 //! Tests that run Blixard in its simulator. With the feature `simulation` they run many more seeds.
 
 mod determinism;
+mod million_runs;
 mod property;
 mod regressions;
 mod scenarios;

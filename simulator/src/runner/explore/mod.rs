@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc;
 
 use blixard_node::rng::Rng;
+use blixard_node::state::hash::hash_of;
 use serde::{Deserialize, Serialize};
 
 use super::shrink::Goal;
@@ -56,6 +57,7 @@ pub struct Search {
     failures: u64,
     /// The number of runs in which not every property could be checked.
     inconclusive: u64,
+    trace_hash: u64,
     origins: BTreeMap<String, Yield>,
     next: VecDeque<Planned>,
 }
@@ -141,6 +143,12 @@ impl Search {
         self.inconclusive
     }
 
+    /// A hash of the traces of all finished runs. It shows whether another machine has made the same search.
+    #[must_use]
+    pub fn trace_hash(&self) -> u64 {
+        self.trace_hash
+    }
+
     /// The results of each mutation, and of the other sources of scenarios.
     #[must_use]
     pub fn origins(&self) -> &BTreeMap<String, Yield> {
@@ -195,6 +203,7 @@ impl Search {
                 };
                 let Planned { family, origin, scenario } = self.next.pop_front()?;
                 self.runs += 1;
+                self.trace_hash = hash_of(&(self.trace_hash, report.trace_hash));
                 self.inconclusive += u64::from(report.outcome == Outcome::Inconclusive);
                 if let Some(Goal { outcome, property }) = Goal::of(&report) {
                     self.failures += 1;

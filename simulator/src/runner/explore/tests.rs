@@ -7,7 +7,7 @@ struct Fake(u64);
 impl SystemUnderTest for Fake {
     fn run(&self, scenario: &Scenario, seed: u64, _: Option<&mut dyn Sink>) -> Report {
         assert!(seed % self.0 != 1, "an injected bug");
-        let mut report = Report::default();
+        let mut report = Report { trace_hash: seed, ..Report::default() };
         report.counts.reached = scenario.faults.iter().map(|fault| ("fault", fault.kind.word())).collect();
         report.outcome = if seed.is_multiple_of(4) { Outcome::Inconclusive } else { Outcome::Held };
         report
@@ -26,6 +26,14 @@ fn search_is_the_same_on_any_number_of_threads_and_after_a_break() {
     assert!(whole == after(Search::from_json(&saved).unwrap(), 120, 8));
     assert!(!whole.corpus().eq(after(Search::new(8, Vec::new()), 120, 1).corpus()));
     assert!(Search::from_json(&saved.replacen("[run]", "[walk]", 1)).is_err());
+}
+
+#[test]
+fn trace_hash_covers_every_run() {
+    let search = after(Search::new(7, Vec::new()), 5, 2);
+    let changed = Search { trace_hash: search.trace_hash() + 1, ..search.clone() };
+    assert_ne!(after(changed, 9, 2).trace_hash(), after(search.clone(), 9, 2).trace_hash());
+    assert_ne!(after(Search::new(8, Vec::new()), 5, 2).trace_hash(), search.trace_hash());
 }
 
 #[test]

@@ -12,6 +12,12 @@ use crate::notes::VmNews;
 use crate::probes::Probe;
 use crate::time::Time;
 
+/// Whether the listed run has exited since the request for the list. If it counted as alive again, the agent would
+/// forget how it has ended.
+fn has_exited_since(local: &LocalVm, request: OpId, views: &[RunView]) -> bool {
+    local.last_exit.is_some_and(|(run, newest)| request <= newest && views.iter().all(|view| view.run == run))
+}
+
 impl Agent {
     /// Applies the hypervisor's list of runs, except to VMs with an operation newer than the
     /// request.
@@ -33,7 +39,14 @@ impl Agent {
         }
         self.listed = true;
         for vm in self.covered_by(request) {
-            if let Some(views) = by_vm.remove(&vm) {
+            let Some(views) = by_vm.remove(&vm) else { continue };
+            if let Some(local) =
+                self.vms.get_mut(&vm).filter(|local| has_exited_since(local, request, &views))
+            {
+                // Only a newer list can confirm that exit, or show that it belongs to an earlier start.
+                local.is_exit_unconfirmed = true;
+                self.list_at = now + RETRY_AFTER;
+            } else {
                 self.is_listed(vm, &views, ctx);
                 self.note_pause(vm, &views);
             }

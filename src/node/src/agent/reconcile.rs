@@ -469,6 +469,7 @@ impl Agent {
             local.exited(*exit, reason, now);
             local.tell(VmNews::Ended(truncate_reason(exit.or_reason(reason))), ctx);
             local.is_exit_unconfirmed = true;
+            local.last_exit = Some((run, OpId(self.next_op)));
             if local.end_needs_list() {
                 self.list_at = now;
             }
@@ -482,6 +483,7 @@ impl Agent {
             let mut local = LocalVm::unassigned(VmState::Idle, now);
             local.unconfirmed = Some(run);
             local.early_exit = Some((run, exit, truncate_reason(reason)));
+            local.last_exit = Some((run, OpId(self.next_op)));
             self.vms.insert(run.vm, local);
         }
     }

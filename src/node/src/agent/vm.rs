@@ -120,6 +120,8 @@ pub(super) struct LocalVm {
     pub(super) early_exit: Option<(Run, Exit, String)>,
     /// Only an exit says that the run has ended. That may be late news of an earlier start.
     pub(super) is_exit_unconfirmed: bool,
+    /// The run of the last exit, and the agent's newest operation at that time.
+    pub(super) last_exit: Option<(Run, OpId)>,
 }
 
 checkpointed! {
@@ -135,7 +137,7 @@ checkpointed! {
         9 newest_op, 10 unconfirmed, 11 is_prepared, 12 keeps_volumes, 13 is_purged, 14 artifact,
         15 no_graceful_stop, 16 paused, 17 live_move, 18 is_only_here, 19 was_frozen, 20 frozen_since,
         21 note, 22 start_timed_out, 23 first_stop, 24 failures, 25 retry_at, 26 ended_under, 27 reason,
-        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on, 33 is_exit_unconfirmed
+        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on, 33 is_exit_unconfirmed, 34 last_exit
     });
 }
 
@@ -181,6 +183,7 @@ impl LocalVm {
             was_started: false,
             early_exit: None,
             is_exit_unconfirmed: false,
+            last_exit: None,
         }
     }
 

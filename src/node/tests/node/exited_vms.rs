@@ -1,6 +1,6 @@
 //! VMs that exit and are not to be restarted, such as jobs that run once.
 
-use crate::agent_fixture::{TTL, TestAgent, prepared, run, to_run_with_policy};
+use crate::agent_fixture::{TTL, TestAgent, prepared, run, running, to_run_with_policy, to_stop};
 use crate::leader_fixture::Setup;
 use crate::prelude::*;
 use crate::state_fixture::{TestState, host};
@@ -184,4 +184,29 @@ fn exit_between_the_first_assignments_and_the_first_list_counts() {
     agent.leader = Some(NodeId(1));
     agent.run(SECOND).assign(vec![job(false)]).vm_exits(run(1, 1), Exit::PoweredOff, "");
     agent.set_running([]).run(secs(3)).expect_phase(Phase::Exited);
+}
+
+#[test]
+fn list_from_before_a_power_off_does_not_cause_a_restart() {
+    let job = Assignment { pinned: true, ..to_run_with_policy(RestartPolicy::OnFailure) };
+    let mut without_lease = TestAgent::running(job.clone());
+    (without_lease.leader, without_lease.running) = (None, None);
+    without_lease.run(secs(11));
+    let mut restarted = TestAgent::open();
+    restarted.run(millis(100));
+    for mut agent in [without_lease, restarted] {
+        let earlier = agent.lists.len() - 1;
+        agent.vm_exits(run(1, 1), Exit::PoweredOff, "").complete_list(earlier, vec![running(1, 1)]);
+        agent.leader = Some(NodeId(1));
+        agent.assign(vec![job.clone()]).run(secs(5)).expect_phase(Phase::Stopping);
+        agent.set_running([]).run(secs(20)).expect_phase(Phase::Exited).expect_requests([]);
+    }
+}
+
+#[test]
+fn list_from_before_an_exit_still_shows_another_run() {
+    let mut agent = TestAgent::open();
+    agent.run(millis(100)).vm_exits(run(1, 1), Exit::Crashed, "").complete_list(0, vec![running(1, 2)]);
+    agent.leader = Some(NodeId(1));
+    agent.assign(vec![to_stop(1, 2)]).run(secs(2)).expect_requests(["stop 1/2"]);
 }

@@ -152,7 +152,8 @@ impl Vm {
         known.starts += u32::from(has_started);
         if settled.is_some() || is_stale && state.is_some() {
             known.doubt();
-            known.exit.iter_mut().for_each(|exit| exit.2 = Fact::Maybe);
+            // A list from before an exit does not put that exit in doubt.
+            known.exit.iter_mut().filter(|_| settled.is_some()).for_each(|exit| exit.2 = Fact::Maybe);
             known.retry.0 = now;
         }
         // The time for a start begins when the host first sees it.

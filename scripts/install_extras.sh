@@ -17,7 +17,7 @@ look() {
     done
 }
 install() {
-    apt-get "${options[@]}" install -y --no-install-recommends "${missing[@]}" >/dev/null 2>&1
+    errors=$(apt-get "${options[@]}" install -y --no-install-recommends "${missing[@]}" 2>&1 >/dev/null)
 }
 export DEBIAN_FRONTEND=noninteractive
 options=(-qq -o Acquire::Retries=1 -o Acquire::http::Timeout=20 -o DPkg::Lock::Timeout=60)
@@ -36,7 +36,8 @@ install_packages() {
         if install || { apt-get "${options[@]}" update >/dev/null 2>&1 && install; }; then
             echo "extras: installed ${missing[*]}"
         else
-            echo "extras: ${missing[*]} cannot be installed (offline?): tests that need them will be skipped"
+            echo "extras: ${missing[*]} cannot be installed: tests that need them will be skipped"
+            echo "extras: apt-get says: ${errors##*$'\n'}"
             return
         fi
     done

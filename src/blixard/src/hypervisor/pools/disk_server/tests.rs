@@ -18,10 +18,11 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// `None` if this machine does not have the program.
+    /// `None` if this machine lacks a program. Debian has them in two packages.
     fn start() -> Option<Self> {
-        if tool::find("qemu-storage-daemon").is_none() {
-            eprintln!("skipped: qemu-storage-daemon is not installed");
+        let programs = ["qemu-storage-daemon", "qemu-io"];
+        if let Some(missing) = programs.into_iter().find(|name| tool::find(name).is_none()) {
+            eprintln!("skipped: {missing} is not installed");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();

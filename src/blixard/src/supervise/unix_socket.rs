@@ -11,7 +11,7 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket
 use rustix::process::umask;
 
 /// Limit of connections that wait to be accepted.
-const BACKLOG: i32 = 8;
+pub(crate) const BACKLOG: u16 = 8;
 
 pub(crate) fn connect(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
     with_address(path, |address| {
@@ -29,7 +29,7 @@ pub(crate) fn listen(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
         let bound = rustix::net::bind(&socket, address);
         umask(old_mask);
         bound?;
-        rustix::net::listen(&socket, BACKLOG)?;
+        rustix::net::listen(&socket, BACKLOG.into())?;
         Ok(socket)
     })
 }

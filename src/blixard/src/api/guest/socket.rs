@@ -6,9 +6,10 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
+use blixard_node::error::RequestError;
 use blixard_node::ids::VmId;
 use blixard_node::spec::VmName;
-use blixard_proto::error::GuestError;
+use blixard_proto::error::{GuestError, status};
 use blixard_proto::v1::{ConsoleInput, ConsoleOutput};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -21,8 +22,9 @@ use super::console::Input;
 use super::tail::newest_run;
 use crate::api::Api;
 use crate::hypervisor::run_dir::StateDir;
+use crate::supervise::unix_socket::BACKLOG;
 
-/// How long to wait for the socket of a VM that is starting.
+/// How long to wait for the socket of a VM that is starting, or whose supervisor is busy.
 const SOCKET_MAX: Duration = Duration::from_secs(1);
 
 /// The pause between two attempts to connect.
@@ -31,13 +33,17 @@ const POLL: Duration = Duration::from_millis(50);
 /// The size of the buffer for output.
 const READ_MAX: usize = 16 << 10;
 
-/// Connects to the console of a VM on this host. Waits a moment if the VM is starting.
+/// Connects to the console of a VM on this host. Waits a moment if it is not ready.
 pub(super) async fn connect(api: &Api, name: &VmName, vm: VmId) -> Result<UnixStream, Status> {
     let node = Some(api.me);
     let no_console = || GuestError::NoConsole { name: name.clone(), node }.status();
     let not_running = || {
         let stands = format!("not running on node {}", api.me.0);
         GuestError::NotRunning { name: name.clone(), stands }.status()
+    };
+    let busy = || {
+        let what = format!("the queue for the console of VM {name}");
+        status(&RequestError::Overloaded { what, max: BACKLOG.into() })
     };
     let state = api.guests.state.clone().ok_or_else(no_console)?;
     let until = Instant::now() + SOCKET_MAX;
@@ -47,6 +53,7 @@ pub(super) async fn connect(api: &Api, name: &VmName, vm: VmId) -> Result<UnixSt
             Ok(None) => not_running(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => no_console(),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => not_running(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => busy(),
             Err(error) => {
                 return Err(Status::internal(format!("cannot open the console of VM \"{name}\": {error}")));
             }

@@ -25,7 +25,7 @@ use blixard_node::hypervisor::{
 use blixard_node::ids::{NodeId, OpId};
 use blixard_node::input::Input;
 use blixard_node::spec::Resources;
-use blixard_proto::error::{GuestError, guest_error};
+use blixard_proto::error::{GuestError, error_detail, guest_error};
 use blixard_proto::v1;
 use blixard_proto::v1::guest_service_client::GuestServiceClient;
 use blixard_runtime::MemoryDisk;
@@ -436,6 +436,27 @@ async fn console_is_served_by_any_member() {
     assert_eq!(console.exit(), Some(0));
     console.expect_out("login: BYE\n");
     assert!(console.err().contains("the console of web was closed"), "{}", console.err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn console_waits_for_a_busy_supervisor() {
+    let member = Member::start(1, None, false).await;
+    member.start_vm("web", 1);
+    let path = member.guests.alive.lock().unwrap().values().next().unwrap().console();
+    let supervisor = UnixListener::bind(&path).unwrap();
+    // With this backlog, one waiting client fills the queue.
+    rustix::net::listen(&supervisor, 0).unwrap();
+    let _waiting = UnixStream::connect(&path).unwrap();
+
+    // Not through the command, which tries again by itself.
+    let open = v1::ConsoleOpen { name: "web".into(), ..v1::ConsoleOpen::default() };
+    let input = || tokio_stream::once(v1::ConsoleInput { open: Some(open.clone()), ..Default::default() });
+    let (mut client, began) = (member.client().await, Instant::now());
+    let refusal = client.console(input()).await.unwrap_err();
+    assert!(began.elapsed() >= Duration::from_secs(1), "{refusal}");
+    assert_eq!(error_detail(&refusal).unwrap().code, "BLX-REQ-005");
+    supervisor.accept().unwrap();
+    client.console(input()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

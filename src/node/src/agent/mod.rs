@@ -546,6 +546,10 @@ impl Agent {
                     let run = assignment.run;
                     let stops_other = matches!(local.state, VmState::Stopping(old, _) if old != run);
                     ctx.hit_if(stops_other, Probe::AssignedDuringStop);
+                    if local.is_prepared && local.keeps_volumes {
+                        // The preparation may have ended while the VM had no assignment, and so no name.
+                        self.volumes.created(&assignment.name, ctx.now.wall);
+                    }
                     let has_new_secrets = local.gets_new_secrets(&assignment, ctx);
                     local.assign(assignment, has_new_secrets, ctx.now.boot);
                 }

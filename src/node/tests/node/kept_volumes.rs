@@ -1,8 +1,9 @@
 //! VMs start only where their volumes are.
 
 use blixard_node::request::{VolumeUsage, VolumeView};
-use blixard_node::space::{KeptVolumes, VolumeList};
+use blixard_node::space::{Disks, KeptVolumes, Space, VolumeList};
 
+use crate::agent_fixture::{CLUSTER, TTL, TestAgent, message_from, to_run};
 use crate::cluster::{Cluster, WITH_VOLUMES};
 use crate::prelude::*;
 use crate::state_fixture::{TestState, host};
@@ -135,4 +136,24 @@ fn first_start_waits_until_the_cluster_knows_the_volumes() {
     let Some(Ok(Response::Volumes { volumes, .. })) = cluster.replies.get(&ticket) else { panic!("no list") };
     let [VolumeView { vm, node, usage: VolumeUsage::Used, .. }] = &volumes[..] else { panic!("{volumes:?}") };
     assert_eq!((vm, *node), (&name("db"), home));
+}
+
+#[test]
+fn volumes_that_were_prepared_without_a_lease_are_reported() {
+    let (mut agent, space) = (TestAgent::with_lease(), Space { free: 1 << 40, total: 1 << 40 });
+    let disks = Disks { store: space, volumes: space, used: Vec::new(), kept: Vec::new() };
+    agent.turn(Input::DisksMeasured(disks)).assign(vec![to_run(1, 1)]).expect_requests(["prepare 1/1"]);
+    agent.leader = None;
+    agent.run(SECOND);
+    let result = Ok(Done::Prepared { artifact: None, keeps_volumes: true });
+    let done = Input::HypervisorDone { op: agent.last_op(), result };
+    let late = Body::HeartbeatAck(Box::new(agent.ack(&agent.last_heartbeat())));
+    // The daemon stands still. In its next turn, the late answer shows that the lease has ended.
+    agent.now = agent.now + TTL;
+    agent.turn_of(vec![message_from(CLUSTER, 1, late), done]).run(SECOND);
+
+    let volumes = Some(VolumeList::new(Vec::new()).unwrap().hash());
+    let ack = HeartbeatAck { volumes, ..agent.ack(&agent.last_heartbeat()) };
+    agent.acknowledge(1, ack).run(SECOND).expect_requests([]);
+    assert!(agent.last_heartbeat().volumes.is_some_and(|list| list.of(&name("vm1")).is_some()));
 }

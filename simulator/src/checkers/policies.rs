@@ -200,6 +200,13 @@ impl Policies {
                 (run, problem)
             }
             Fact::RunFrozen { run, local, deadline } | Fact::RunEnded { run, local, deadline } => {
+                // If the run has outlived its exit, that was late news of an earlier start.
+                let has_outlived =
+                    |known: &&mut Assigned| matches!(known.life, Life::Exited(_, told) if told < *at);
+                self.of(*host, run)
+                    .filter(has_outlived)
+                    .into_iter()
+                    .for_each(|known| known.life = Life::Unknown);
                 let is_wrong =
                     local >= deadline && self.of(*host, run).is_some_and(|known| known.was_always_pinned);
                 (run, is_wrong.then_some("is pinned, but stopped executing when the lease ended"))

@@ -118,7 +118,8 @@ impl Maintenance {
         });
         let answer = |node: &NodeId| self.answers.get(&(log.term, *node));
         let lags = |node: &NodeId| {
-            answer(node).is_none_or(|(matched, _)| *matched == 0 || matched + LAG_MAX < entry.index)
+            answer(node)
+                .is_none_or(|(matched, _)| *matched == 0 || *matched < entry.index.saturating_sub(LAG_MAX))
         };
         let stay = turn.node.membership().voters.iter().filter(|node| !removed.contains(node));
         let voters: Vec<&NodeId> = stay.chain(&added).collect();

@@ -4,7 +4,8 @@
 #   scripts/fast_sim.sh
 #   target/fast/blixard-sim explore --time 8h
 #
-# The runs are the same as with any other build. The first build takes about ten minutes on two cores.
+# The runs are the same as with a debug build: unlike in a release build, an integer overflow is a panic.
+# The first build takes about ten minutes on two cores.
 # Later ones use the same profile; delete target/fast after large changes. Needs the llvm-profdata of
 # rustc's LLVM version: run `rustup component add llvm-tools`, or set LLVM_PROFDATA.
 set -euo pipefail
@@ -16,7 +17,7 @@ built=$work/$host/release/blixard-sim
 
 # With --target, the flags do not apply to build scripts and macros.
 build() {
-    CARGO_ENCODED_RUSTFLAGS="-Ctarget-cpu=native"$'\x1f'"$1" \
+    CARGO_ENCODED_RUSTFLAGS=$'-Ctarget-cpu=native\x1f-Coverflow-checks\x1f'"$1" \
         cargo build --locked --release --target "$host" --target-dir "$work" -p blixard-sim
 }
 

@@ -51,7 +51,7 @@ impl Rule for Chunks {
             && turn.faulty.is_empty()
             && turn.node.consensus().term == term
             && is_member(turn, message, by);
-        let end = (*from, index, term, chunk.offset + chunk.data.len() as u64);
+        let end = (*from, index, term, chunk.offset.saturating_add(chunk.data.len() as u64));
         turn.first_wrong(
             "timing",
             &[(is_due && acknowledged < Some(end), "does not acknowledge the chunk that it has asked for")],

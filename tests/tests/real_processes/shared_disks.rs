@@ -106,6 +106,8 @@ fn serve(folder: &Path) -> Option<(Storage, Arc<Network>)> {
     let (monitor, [a, b, ..]) = (folder.join("monitor"), draw().to_le_bytes());
     let [near, far] = [1, 2].map(|host| format!("127.{}.{b}.{host}", 1 + a % 250));
     fs::write(folder.join("keys.psk"), "blixard:00112233445566778899aabbccddeeff\n").unwrap();
+    // The group of RFC 7919. Without the file, the server searches for a prime before it answers.
+    fs::write(folder.join("dh-params.pem"), include_str!("ffdhe2048.pem")).unwrap();
     let key = format!("tls-creds-psk,id=tls,endpoint=server,dir={}", folder.display());
     let address = format!("addr.type=inet,addr.host={far},addr.port={PORT}");
     let mut command = Command::new("qemu-storage-daemon");

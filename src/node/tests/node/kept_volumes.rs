@@ -149,7 +149,7 @@ fn volumes_that_were_prepared_without_a_lease_are_reported() {
     let done = Input::HypervisorDone { op: agent.last_op(), result };
     let late = Body::HeartbeatAck(Box::new(agent.ack(&agent.last_heartbeat())));
     // The daemon stands still. In its next turn, the late answer shows that the lease has ended.
-    agent.now = agent.now + TTL;
+    agent.now += TTL;
     agent.turn_of(vec![message_from(CLUSTER, 1, late), done]).run(SECOND);
 
     let volumes = Some(VolumeList::new(Vec::new()).unwrap().hash());

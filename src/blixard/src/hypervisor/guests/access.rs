@@ -56,14 +56,8 @@ impl Access {
     }
 
     async fn ask_gateway(&self, request: &Request, time: Duration) -> io::Result<UnixStream> {
-        let socket =
-            unix_socket::connect(&self.0.join(GATEWAY_SOCKET), SocketType::STREAM).map_err(|error| {
-                io::Error::new(
-                    error.kind(),
-                    "the VM has no gateway: if an older version has started it, restart it",
-                )
-            })?;
-        let mut stream = UnixStream::from_std(socket.into())?;
+        let socket = unix_socket::connect(&self.0.join(GATEWAY_SOCKET), SocketType::STREAM);
+        let mut stream = UnixStream::from_std(socket.map_err(|error| unreachable_gateway(&error))?.into())?;
         stream.write_all(&serde_json::to_vec(request)?).await?;
         // Data of the guest may follow the line.
         let mut reader = BufReader::with_capacity(1, (&mut stream).take(ANSWER_LEN_MAX));
@@ -96,7 +90,38 @@ impl Access {
     }
 }
 
+/// Suggests a restart only if that helps.
+fn unreachable_gateway(error: &io::Error) -> io::Error {
+    let message = match error.kind() {
+        io::ErrorKind::NotFound => {
+            "the VM has no gateway: if an older version has started it, restart it".into()
+        }
+        io::ErrorKind::WouldBlock => "too many connections wait for the VM's gateway: try again".into(),
+        _ => format!("cannot connect to the VM's gateway: {error}"),
+    };
+    io::Error::new(error.kind(), message)
+}
+
 async fn blocking(work: impl FnOnce() -> io::Result<Value> + Send + 'static) -> io::Result<Value> {
     let permit = THREADS.acquire().await;
     tokio::task::spawn_blocking(move || (work(), permit).0).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn busy_gateway_is_no_reason_for_a_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let (access, path) = (Access(folder.path().into()), folder.path().join(GATEWAY_SOCKET));
+        let refusal = async || access.connect(22, FORWARD_MAX).await.unwrap_err().to_string();
+        assert!(refusal().await.ends_with("restart it"));
+
+        let gateway = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        // With this backlog, one waiting client fills the queue.
+        rustix::net::listen(&gateway, 0).unwrap();
+        let _waiting = UnixStream::connect(&path).await.unwrap();
+        assert_eq!(refusal().await, "too many connections wait for the VM's gateway: try again");
+    }
 }

@@ -1,15 +1,17 @@
 //! A small cluster in one process, driven step by step.
 //!
-//! Messages take 1 ms and disk writes are durable at once. The hypervisor starts and stops VMs at
-//! once and kills them at their deadlines.
+//! Messages take 1 ms and disk writes are durable at once.
+
+mod hypervisor;
+mod log;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use blixard_node::secrets::PrivateKey;
 use blixard_node::space::{Disks, Space};
 use raft::eraftpb::MessageType;
 
+pub(crate) use self::hypervisor::{Guests, WITH_VOLUMES};
 use crate::prelude::*;
 
 const LATENCY: Duration = millis(1);
@@ -23,16 +25,6 @@ pub(crate) struct Machine {
     pub(crate) config: NodeConfig,
     /// Number of processes so far, which gives each its own random numbers.
     starts: u64,
-}
-
-/// Behaviour of all guests.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Guests {
-    Normal,
-    /// The hypervisor cannot ask guests to power off.
-    WithoutPowerOff,
-    /// Guests run but never report that they are ready.
-    NeverReady,
 }
 
 pub(crate) struct Cluster {
@@ -70,9 +62,6 @@ pub(crate) struct Cluster {
     /// All member lists that each node has published to its transport.
     pub(crate) directories: BTreeMap<u64, Vec<Vec<Member>>>,
 }
-
-/// The payload of VMs that have volumes.
-pub(crate) const WITH_VOLUMES: &str = "disk";
 
 pub(crate) fn config(id: u64, peers: &[u64]) -> NodeConfig {
     let labels = [("hypervisor.simulated".to_owned(), "true".to_owned())].into();
@@ -382,88 +371,6 @@ impl Cluster {
         }
     }
 
-    fn perform_hypervisor_request(&mut self, id: u64, op: OpId, request: HypervisorRequest) {
-        let now = self.now;
-        let delay = if request == HypervisorRequest::List { self.list_delay } else { LATENCY };
-        let guests = self.guests;
-        let runs = &mut self.machines.get_mut(&id).unwrap().runs;
-        let result = match request {
-            HypervisorRequest::Stop { .. } if guests == Guests::WithoutPowerOff => {
-                Err(HypervisorError::Unsupported { what: "ask its guest to power off".into() })
-            }
-            HypervisorRequest::Prepare { spec, .. } => {
-                let keeps_volumes = spec.payload == WITH_VOLUMES;
-                Ok(Done::Prepared { artifact: None, keeps_volumes })
-            }
-            HypervisorRequest::Start { run, deadline, .. } => {
-                match runs.keys().find(|other| other.vm == run.vm) {
-                    Some(other) => Err(HypervisorError::AlreadyRunning { epoch: other.epoch }),
-                    None if deadline <= now => Err(HypervisorError::DeadlinePassed),
-                    None => {
-                        runs.insert(run, deadline);
-                        self.log_run(id, run, "started");
-                        if guests == Guests::NeverReady {
-                            return;
-                        }
-                        Ok(Done::Started)
-                    }
-                }
-            }
-            HypervisorRequest::Stop { run, .. } | HypervisorRequest::Kill { run } => {
-                if runs.remove(&run).is_some() {
-                    self.log_run(id, run, "stopped");
-                }
-                Ok(Done::Stopped)
-            }
-            HypervisorRequest::Receive { run, deadline, .. } => {
-                runs.insert(run, deadline);
-                self.receivers.insert(run, (id, op));
-                return self.send_memory(run);
-            }
-            HypervisorRequest::Send { run, epoch, .. } => {
-                self.senders.insert(Run { epoch, ..run }, (id, op));
-                return self.send_memory(Run { epoch, ..run });
-            }
-            HypervisorRequest::Resume { run } => {
-                self.log_run(id, run, "continues");
-                Ok(Done::Resumed)
-            }
-            HypervisorRequest::Pause { .. } => unreachable!("the node pauses no VMs"),
-            HypervisorRequest::Purge { .. } if self.purges_hang => return,
-            HypervisorRequest::Purge { run, .. } => {
-                assert!(!runs.keys().any(|other| other.vm == run.vm), "purged a running VM");
-                self.log_run(id, run, "purged");
-                Ok(Done::Purged)
-            }
-            HypervisorRequest::Extend { runs: extended, deadline, .. } => {
-                for run in extended {
-                    runs.entry(run).and_modify(|old| *old = (*old).max(deadline));
-                }
-                return;
-            }
-            HypervisorRequest::List => {
-                let is_ready = |run: &Run| guests != Guests::NeverReady && !self.receivers.contains_key(run);
-                let state = |run: &Run| if is_ready(run) { RunState::Running } else { RunState::Starting };
-                let view = |run: &Run| RunView { run: *run, state: state(run) };
-                Ok(Done::Listed(runs.keys().map(view).collect()))
-            }
-        };
-        self.post(now + delay, id, Input::HypervisorDone { op, result });
-    }
-
-    /// Moves the memory of a VM as soon as both hosts are ready.
-    fn send_memory(&mut self, run: Run) {
-        let (Some((from, sent)), Some((to, received))) = (self.senders.get(&run), self.receivers.get(&run))
-        else {
-            return;
-        };
-        let done = [(*from, *sent, Done::Sent), (*to, *received, Done::Received)];
-        self.receivers.remove(&run);
-        for (host, op, done) in done {
-            self.post(self.now + LATENCY, host, Input::HypervisorDone { op, result: Ok(done) });
-        }
-    }
-
     /// Lets time pass.
     pub(crate) fn run(&mut self, span: Duration) {
         let end = self.now + span;
@@ -502,70 +409,6 @@ impl Cluster {
             self.run(millis(1));
         }
         panic!("the condition is still false after 20 s");
-    }
-
-    fn kill_overdue(&mut self) {
-        let now = self.now;
-        let mut killed = Vec::new();
-        for (id, machine) in &mut self.machines {
-            let overdue = machine.runs.extract_if(.., |_, deadline| *deadline <= now);
-            killed.extend(overdue.map(|(run, _)| (*id, run)));
-        }
-        for (id, run) in killed {
-            self.log_run(id, run, "killed at its deadline");
-            let event = VmEvent::Exited { exit: Exit::DeadlinePassed, reason: String::new() };
-            self.post(now + LATENCY, id, Input::HypervisorEvent { run, event });
-        }
-    }
-
-    /// All running VMs with their hosts.
-    pub(crate) fn running(&self) -> Vec<(u64, Run)> {
-        self.machines.iter().flat_map(|(id, machine)| machine.runs.keys().map(|run| (*id, *run))).collect()
-    }
-
-    fn log_line(&mut self, text: &str) {
-        let _ = writeln!(self.log, "{:>9}ms  {text}", self.now.0 / 1_000_000);
-    }
-
-    fn log_run(&mut self, host: u64, run: Run, what: &str) {
-        self.log_line(&format!("host {host}: {} {} {what}", run.vm, run.epoch));
-    }
-
-    fn log_event(&mut self, id: u64, event: &Event) {
-        let text = match event {
-            Event::Applied { .. } => return,
-            Event::BecameLeader { term } => format!("became leader term={term}"),
-            Event::LostLeadership { term } => format!("lost leadership term={term}"),
-            Event::Restored { revision, .. } => format!("restored snapshot {revision}"),
-            Event::Compacted { revision } => format!("wrote snapshot {revision}"),
-            Event::MembershipChanged { voters, outgoing, learners } => {
-                format!("changed members voters={voters:?} outgoing={outgoing:?} learners={learners:?}")
-            }
-            Event::HostLost { node } => format!("marked {node} lost"),
-            Event::DiskSpace { is_low, .. } => format!("low on disk space: {is_low}"),
-            Event::LeaseExpired => "lease expired".to_owned(),
-            Event::StaleAssignmentsRefused { at, got } => format!("refused assignments {got}, has {at}"),
-            Event::OtherCluster { from, .. } => format!("met {from} in another cluster"),
-            Event::Refused { .. } => "was refused".to_owned(),
-            Event::InvalidMessage { from, reason, .. } => {
-                format!("got an invalid message of {from}: {reason}")
-            }
-            Event::LevelRaised { level } => format!("raised the feature level to {level}"),
-            Event::BelowLevel { cluster, own } => format!("has feature level {own}, the cluster {cluster}"),
-            Event::Joined => "joined".to_owned(),
-
-            Event::ReadyToShutDown => "is ready to shut down".to_owned(),
-        };
-        self.log_line(&format!("n{id} {text}"));
-    }
-}
-
-/// Prints the log when a test fails.
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", self.log);
-        }
     }
 }
 

@@ -86,7 +86,7 @@ impl Agent {
             // A VM may have to wait for something else as well. A timer in the past would keep the node busy.
             local.retry_at.take_if(|at| *at <= now);
         }
-        let is_free = !self.vms.values().any(|local| takes_place(local, now));
+        let is_free = self.is_free_of_old_runs(now);
         ctx.hit_if(!is_free, Probe::StartsWaitForOldRuns);
         let waits = |local: &LocalVm| local.is_prepared && self.has_unrecorded_volumes(local);
         ctx.hit_if(self.vms.values().any(waits), Probe::StartWaitsForVolumes);
@@ -98,6 +98,14 @@ impl Agent {
         for (vm, decision) in decisions {
             self.execute(vm, decision, ctx);
         }
+        // A run whose kill was only repeated takes no place any more, and the next turn may be a second away.
+        if !is_free && self.is_free_of_old_runs(now) {
+            self.reconcile(ctx);
+        }
+    }
+
+    fn is_free_of_old_runs(&self, now: Time) -> bool {
+        !self.vms.values().any(|local| takes_place(local, now))
     }
 
     fn decide(&self, local: &LocalVm, now: Time) -> Option<Decision> {

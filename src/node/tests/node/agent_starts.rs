@@ -394,6 +394,20 @@ fn starts_wait_for_a_run_whose_kill_has_failed() {
 }
 
 #[test]
+fn repeated_kill_does_not_hold_up_a_start_again() {
+    let mut agent = TestAgent::running(to_run(1, 1));
+    agent.running = None;
+    agent.assign(vec![to_run(2, 1)]).run(secs(21));
+    agent.expect_requests(["kill 1/1", "prepare 2/1", "prepare 2/1"]);
+    // No answer of the leader causes another turn.
+    agent.leader = None;
+    let listed = Ok(Done::Listed(vec![running(1, 1)]));
+    let answers = [(agent.last_op(), prepared()), (agent.lists.last().unwrap().1, listed)];
+    agent.turn_of(answers.map(|(op, result)| Input::HypervisorDone { op, result }).into());
+    agent.expect_requests(["kill 1/1", "start 2/1"]);
+}
+
+#[test]
 fn first_restart_after_a_live_move_is_counted() {
     let mut agent = TestAgent::with_lease();
     agent

@@ -98,7 +98,7 @@ impl Agent {
         for (vm, decision) in decisions {
             self.execute(vm, decision, ctx);
         }
-        // A run whose kill was only repeated takes no place any more, and the next turn may be a second away.
+        // Starts do not wait for an overdue kill that was just repeated. The next turn may be a second away.
         if !is_free && self.is_free_of_old_runs(now) {
             self.reconcile(ctx);
         }

@@ -399,7 +399,7 @@ fn repeated_kill_does_not_hold_up_a_start_again() {
     agent.running = None;
     agent.assign(vec![to_run(2, 1)]).run(secs(21));
     agent.expect_requests(["kill 1/1", "prepare 2/1", "prepare 2/1"]);
-    // No answer of the leader causes another turn.
+    // An answer of the leader would cause another turn, and hide the delay.
     agent.leader = None;
     let listed = Ok(Done::Listed(vec![running(1, 1)]));
     let answers = [(agent.last_op(), prepared()), (agent.lists.last().unwrap().1, listed)];

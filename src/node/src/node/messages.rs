@@ -67,7 +67,13 @@ impl Node {
             }
             return self.join.answered(cluster, from, body, ctx);
         }
-        let body = self.refusal_in_redirect(from, &body).unwrap_or(body);
+        let mut body = self.refusal_in_redirect(from, &body).unwrap_or(body);
+        if let Body::NotLeader { members, .. } | Body::Joined { members } = &mut body
+            && self.hosts_have_keys()
+        {
+            // Anybody could use the ID of a node that is named without a key.
+            members.retain(|member| member.key.is_some());
+        }
         // A faulty member could name more members, and refuse this one in their names.
         if matches!(body, Body::Refused { .. }) && self.is_unconfirmed(from) {
             return;
@@ -161,7 +167,7 @@ impl Node {
             }
             return leader.join(peer, spec, credentials, ctx);
         }
-        let needs_invite = self.recorded_key(self.id()).is_some() && !self.lists(peer.node);
+        let needs_invite = self.hosts_have_keys() && !self.lists(peer.node);
         if needs_invite && credentials.invited_by.is_none() {
             if cluster != ClusterId(0) && !self.is_served_as_worker() {
                 // This node may have missed that the sender joined. A current replica has refused removed members above.
@@ -181,7 +187,7 @@ impl Node {
         let (leader, members) = (self.other_leader(), self.members());
         // See `refusal_in_redirect`. Only a current directory may confirm a removal.
         let would_confirm = cluster != ClusterId(0)
-            && self.recorded_key(self.id()).is_none()
+            && !self.hosts_have_keys()
             && members.iter().all(|member| member.node != peer.node);
         let leader = leader.filter(|_| !would_confirm || self.is_served_as_worker());
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };

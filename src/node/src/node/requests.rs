@@ -27,7 +27,7 @@ impl Node {
     pub(super) fn request(&mut self, ticket: Ticket, caller: Caller, request: Request, out: &mut Effects) {
         let leader = self.other_leader();
         let requester = Requester { caller: Some(caller), reply_to: ReplyTo::Local(ticket) };
-        let has_roles = self.recorded_key(self.id()).is_some();
+        let has_roles = self.hosts_have_keys();
         let is_removed = self.is_user_of_removed_host(requester.caller);
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         if is_removed {

@@ -27,12 +27,17 @@ impl Node {
     ///
     /// With `--feature-level`, the node may have a directory from a newer version, whose keys it does not
     /// know.
-    pub(super) fn recorded_key(&self, node: NodeId) -> Option<Key> {
+    fn recorded_key(&self, node: NodeId) -> Option<Key> {
         if self.level() < Level::KEYS {
             return None;
         }
         let replicated = self.controller.state().and_then(|state| state.key_of(node));
         replicated.or_else(|| self.agent.key_of(node))
+    }
+
+    /// Whether the cluster records the keys of its hosts, as far as this node knows.
+    pub(super) fn hosts_have_keys(&self) -> bool {
+        self.recorded_key(self.id()).is_some()
     }
 
     /// Whether the sender is not a member.
@@ -47,7 +52,7 @@ impl Node {
     /// anybody, because the answer of a node that is not the leader has no effect, and a leader knows
     /// all members.
     pub(super) fn is_stranger(&self, from: NodeId, body: &Body) -> bool {
-        if self.recorded_key(self.id()).is_some() {
+        if self.hosts_have_keys() {
             let is_named =
                 self.join.waits_for(from) && self.join.key_of(from, &self.me.config.peers).is_some();
             return !self.lists(from) && !is_named;
@@ -68,16 +73,18 @@ impl Node {
         let Body::NotLeader { leader: Some(leader), members } = body else { return None };
         let is_asked = self.join.waits_for(from) && self.join.refused_by(self.now.boot) == Some(*leader);
         let lists = |node| members.iter().any(|member| member.node == node);
-        let confirms = is_asked && self.recorded_key(self.id()).is_none() && lists(from) && !lists(self.id());
+        let confirms = is_asked && !self.hosts_have_keys() && lists(from) && !lists(self.id());
         let reason = || RequestError::IdTaken { node: self.id() }.to_string();
         confirms.then(|| Body::Refused { reason: reason(), below: None })
     }
 
-    /// Whether the replicated state or the member directory has a node.
+    /// Whether the replicated state or the member directory has a node. A leader knows all members, so it
+    /// ignores nodes that only other members have named.
     pub(super) fn lists(&self, node: NodeId) -> bool {
+        let is_ignored = || self.controller.is_leader() && self.agent.is_unconfirmed(node);
         node == self.id()
             || self.replica_lists(node)
-            || self.agent.members().iter().any(|member| member.node == node)
+            || (self.agent.members().iter().any(|member| member.node == node) && !is_ignored())
     }
 
     /// Whether the replica has a node, and no newer directory is known.

@@ -6,7 +6,7 @@ use blixard_node::stored::NUMBER_MAX;
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, MessageType};
 
-use crate::cluster::{Cluster, clock, config, members};
+use crate::cluster::{Cluster, clock, config, key_of, members};
 use crate::leader_fixture::{Setup, message_from, offer, report};
 use crate::lost_leadership::snapshot_chunk;
 use crate::prelude::*;
@@ -189,7 +189,8 @@ fn only_the_leader_can_transfer_leadership() {
 fn faulty_member_cannot_change_the_addresses_or_incarnations_of_others() {
     let (mut cluster, _, [follower, other]) = Cluster::three();
     let before = cluster.directories[&follower].last().unwrap().clone();
-    let wrong = |node| Member { incarnation: Some(Incarnation(9)), ..Member::at(node, "nowhere:1") };
+    let elsewhere = |node| Member { key: Some(key_of(4)), ..Member::at(node, "nowhere:1") };
+    let wrong = |node| Member { incarnation: Some(Incarnation(9)), ..elsewhere(node) };
     let members: Vec<_> = [1, 2, 3, 4].map(|id| wrong(NodeId(id))).into();
     let (leader, members) = (Some(NodeId(other)), members);
     for body in [Body::NotLeader { leader, members: members.clone() }, Body::Joined { members }] {
@@ -198,12 +199,48 @@ fn faulty_member_cannot_change_the_addresses_or_incarnations_of_others() {
     let after = cluster.directories[&follower].last().unwrap();
     for member in after {
         let expected = match member.node {
-            NodeId(4) => Member::at(NodeId(4), "nowhere:1"),
+            NodeId(4) => elsewhere(NodeId(4)),
             node => before.iter().find(|before| before.node == node).unwrap().clone(),
         };
         assert_eq!(*member, expected);
     }
     expect_unharmed(&mut cluster);
+}
+
+/// Delivers a message of node 9, which has never joined.
+fn deliver_from_stranger(cluster: &mut Cluster, to: u64, body: Body) {
+    let of = cluster.node(to).identity().cluster;
+    let message = Message { cluster: of, from: NodeId(9), incarnation: Incarnation(9), body };
+    cluster.turn(to, crate::cluster::proved(message));
+}
+
+/// Anybody could use the ID of such a node.
+#[test]
+fn node_that_is_named_without_a_key_stays_a_stranger() {
+    let members = vec![Member::at(NodeId(9), "nowhere:1")];
+    for naming in [Body::NotLeader { leader: None, members: members.clone() }, Body::Joined { members }] {
+        let (mut cluster, leader, [follower, other]) = Cluster::three();
+        [leader, other].into_iter().for_each(|id| cluster.isolate(id));
+        cluster.run(secs(10));
+        let term = cluster.node(follower).consensus().term;
+        cluster.turn(follower, cluster.message_from(other, naming));
+        let call =
+            eraftpb::Message { from: 9, to: follower, term: term + 1, ..raft(MessageType::MsgHeartbeat) };
+        deliver_from_stranger(&mut cluster, follower, Body::Raft(Box::new(call)));
+        assert_eq!(cluster.node(follower).consensus().term, term);
+    }
+}
+
+/// The wrong entry stays in the agent's directory until the members change.
+#[test]
+fn leader_serves_no_node_that_only_a_member_has_named() {
+    let (mut cluster, leader, [follower, _]) = Cluster::three();
+    let members = vec![Member { key: Some(key_of(9)), ..Member::at(NodeId(9), "nowhere:1") }];
+    cluster.turn(leader, cluster.message_from(follower, Body::Joined { members }));
+    let request = Box::new(Request::TransferLeader { to: None });
+    deliver_from_stranger(&mut cluster, leader, Body::Forward { ticket: 1, caller: None, request });
+    cluster.run(secs(5));
+    assert_eq!(cluster.leader(), Some(leader));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::level::Level;
+use blixard_node::member::Member;
 use blixard_node::message::{Body, Message};
 use blixard_node::rng::Rng;
 use blixard_node::stored::Identity;
@@ -40,6 +41,8 @@ pub(super) struct FaultyMembers {
     sent: BTreeSet<u64>,
     /// Those among them that may be lies, because their sender had no key.
     forged: BTreeSet<u64>,
+    /// The strangers that a damaged directory has listed with a key. That may be the key of a faulty member.
+    named: BTreeSet<NodeId>,
     /// For each host: the cause of the false refusals since a leader last welcomed it.
     refused_by: BTreeMap<usize, usize>,
 }
@@ -141,7 +144,7 @@ impl Simulation<'_, Cluster> {
             let sender = if faulty.rng.ratio(1, 4) { self.stranger(own, &mut faulty.rng) } else { own };
             // Without the key of the node that it claims to be, even its lies are harmless.
             let has_no_key =
-                sender.node != own.node && self.checks_keys(receiver) && !self.has_joined(sender.node);
+                sender.node != own.node && self.checks_keys(receiver) && !self.may_have_key(sender.node);
             let message = if has_no_key && faulty.rng.ratio(1, 4) {
                 self.takeover(sender, receiver)
             } else {
@@ -165,7 +168,10 @@ impl Simulation<'_, Cluster> {
                     without_lies(message, &mut faulty.rng).filter(|_| !is_lie)
                 }
             };
-            if let Some(message) = message {
+            if let Some(mut message) = message {
+                if !has_no_key && self.checks_keys(receiver) {
+                    self.name_strangers(&mut message.body);
+                }
                 self.system.faulty_members.senders.insert(sender.node);
                 self.system.faulty_members.sent.insert(self.counts.sent + 1);
                 self.system.faulty_members.forged.extend(has_no_key.then_some(self.counts.sent + 1));
@@ -175,14 +181,33 @@ impl Simulation<'_, Cluster> {
         self.system.faulty_members.current = Some(faulty);
     }
 
-    /// Whether Blixard promises to tolerate a message that arrives now. The lie of a stranger who has joined on the
-    /// way is that of a member.
+    /// Adds a stranger without a key to a member's directory, and remembers those that it lists with a key.
+    fn name_strangers(&mut self, body: &mut Body) {
+        let (Body::NotLeader { members, .. } | Body::Joined { members }) = body else { return };
+        for Member { node, key, .. } in members.iter() {
+            if key.is_some() && *node >= NodeId(FIRST_STRANGER) && !self.has_joined(*node) {
+                self.system.faulty_members.named.insert(*node);
+            }
+        }
+        let stranger = NodeId(FIRST_STRANGER + self.counts.sent % STRANGERS);
+        if members.iter().all(|member| member.node != stranger) {
+            members.push(Member::at(stranger, "stranger:7001"));
+        }
+    }
+
+    /// Whether Blixard promises to tolerate a message that arrives now. The lie of a stranger who has got a key on
+    /// the way is that of a member.
     pub(super) fn is_tolerated(&mut self, hosts: (usize, usize), id: u64, message: &Message) -> bool {
-        let is_lie = self.system.faulty_members.forged.contains(&id) && self.has_joined(message.from);
+        let is_lie = self.system.faulty_members.forged.contains(&id) && self.may_have_key(message.from);
         !is_lie && self.system.faulty_members.lets_through(hosts, id, &message.body)
     }
 
-    /// Whether a stranger has joined, so that its key counts. A faulty member can invite one.
+    /// Whether members may know a stranger by the key of a faulty member.
+    fn may_have_key(&self, stranger: NodeId) -> bool {
+        self.system.faulty_members.named.contains(&stranger) || self.has_joined(stranger)
+    }
+
+    /// Whether a stranger has joined. A faulty member can invite one.
     fn has_joined(&self, stranger: NodeId) -> bool {
         // After a restart, a replica may be older than the host's directory.
         let replicas = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node().state());

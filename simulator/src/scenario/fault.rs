@@ -80,8 +80,9 @@ words! {
         /// Starts a node by mistake with the ID of a member, on a spare host with an empty disk.
         Impostor = "impostor",
         /// Makes a member send damaged messages to the others, under its own node ID and under other
-        /// ones. Each field of each message can have any value, but no credible lies. The process is
-        /// restarted in the end. Only one member at a time has this fault.
+        /// ones. Each field of each message can have any value, but no credible lies. Its directories also
+        /// name a stranger without a key. The process is restarted in the end. Only one member at a time
+        /// has this fault.
         DamagedMessages = "damaged-messages",
         /// Makes up to `times` VMs of a host write to their volumes all the time, also on their next
         /// host. That fills the disk, which also has the store. In the end, an operator removes what

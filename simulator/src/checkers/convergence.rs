@@ -37,8 +37,8 @@ pub(crate) struct Up {
     pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
     /// The VMs that are paused in its hypervisor.
     pub(crate) halted: BTreeSet<VmId>,
-    /// The runs that have arrived from other hosts, and have never executed here.
-    pub(crate) arrived: BTreeSet<Run>,
+    /// The runs that a live move has paused, on either host, and that have not executed since.
+    pub(crate) paused_by_move: BTreeSet<Run>,
     /// The volumes on its disk, if its daemon measures them all the time.
     pub(crate) volumes: Option<Vec<KeptVolumes>>,
 }
@@ -178,9 +178,9 @@ impl Healed<'_> {
         };
         let (id, is_current) = (node.0, vm.observed_generation == vm.generation);
         let run = Run { vm: vm.id, epoch };
-        let is_paused_since_arrival =
-            vm.paused && self.up.get(&node).is_some_and(|up| up.arrived.contains(&run));
-        let is_alive = self.runs.runs(node, run) || is_paused_since_arrival;
+        let is_paused_since_move =
+            vm.paused && self.up.get(&node).is_some_and(|up| up.paused_by_move.contains(&run));
+        let is_alive = self.runs.runs(node, run) || is_paused_since_move;
         let stop = if is_alive { "stop" } else { "report the stop of" };
         match vm.phase {
             _ if vm.deleting => {
@@ -225,9 +225,10 @@ impl Healed<'_> {
                 && (vm.adjusted.is_none() || hash_of(&guest.spec) == hash_of(&vm.spec))
         };
         let is_checked = vm.spec.health.is_some() || vm.spec.scheduling.labels.contains_key("group");
+        let is_halted = up.halted.contains(&vm.id) || up.paused_by_move.iter().any(|run| run.vm == vm.id);
         if !up.guests.get(&vm.id).is_some_and(is_current) {
             Some(("has an old spec or address", "update"))
-        } else if (up.halted.contains(&vm.id) || up.arrived.iter().any(|run| run.vm == vm.id)) != vm.paused {
+        } else if is_halted != vm.paused {
             Some(if vm.paused { ("executes", "pause") } else { ("is halted", "resume") })
         } else {
             let is_due = is_checked && !vm.paused && self.state.level >= Level::GUESTS;
@@ -334,7 +335,7 @@ mod tests {
             knows,
             guests,
             halted,
-            arrived: BTreeSet::new(),
+            paused_by_move: BTreeSet::new(),
         };
         let up = up.iter().map(|node| (*node, host.clone())).collect();
         let first = super::missing(core, &up, runs, &Replay::default()).into_iter().next();

@@ -394,7 +394,7 @@ impl Simulation<'_, Cluster> {
                         .greedy_guests
                         .measuring
                         .then(|| host.own.hypervisor.get().kept_volumes()),
-                    arrived: host.own.hypervisor.get().arrived().collect(),
+                    paused_by_move: host.own.hypervisor.get().paused_by_move().collect(),
                 },
             );
         }

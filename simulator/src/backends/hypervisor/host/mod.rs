@@ -214,10 +214,10 @@ impl SimHypervisor {
         alive.map(move |slot| (slot.run.vm, &slot.name, executes(slot)))
     }
 
-    /// The runs that have arrived from other hosts, and have never executed here.
-    pub fn arrived(&self) -> impl Iterator<Item = Run> {
-        let has_arrived = |slot: &&Slot| !slot.alive && !slot.frozen && slot.state == RunState::Paused;
-        self.runs.values().filter(has_arrived).map(|slot| slot.run)
+    /// The runs that a live move has paused, on either host, and that have not executed since.
+    pub fn paused_by_move(&self) -> impl Iterator<Item = Run> {
+        let is_paused = |slot: &&Slot| slot.halted && !slot.frozen && slot.state == RunState::Paused;
+        self.runs.values().filter(is_paused).map(|slot| slot.run)
     }
 
     /// The time of the next [`Self::advance`].

@@ -95,7 +95,12 @@ impl Simulation<'_, Cluster> {
         loop {
             let end = quiet.map_or(watch.end, |(until, _)| until.max(watch.end));
             let now = (self.now.get() + LOOK_EVERY.0).min(end).max(self.now.get());
+            let knew_pins = self.knows_pins();
             self.run_until(now);
+            if !knew_pins && self.knows_pins() {
+                // Until now, marking a host lost had no effect. Its VMs may have become pinned.
+                self.account_for_lost_hosts();
+            }
             if now <= watch.log_open_until {
                 watch.log_end = self.system.checkers.log_end();
             }
@@ -126,6 +131,10 @@ impl Simulation<'_, Cluster> {
                 None => {}
             }
         }
+    }
+
+    fn knows_pins(&self) -> bool {
+        self.system.checkers.state().is_some_and(|state| state.level >= Level::PINNED)
     }
 
     /// Ends a run without a quorum. The faults always leave a quorum, so the cluster must have

@@ -249,6 +249,17 @@ impl Scene<'_> {
         }
     }
 
+    /// Whether the host is too old, and reaches only the leader, which its operator has named. It cannot join, and
+    /// a member does not stop without a second refusal.
+    fn has_only_one_refusal(&self) -> bool {
+        let cluster = &self.cluster;
+        let mut known = self.told.iter().chain(&self.process.named);
+        self.is_member()
+            && self.config.feature_level < cluster.level
+            && !known.any(|member| cluster.is_healthy(member.node))
+            && self.config.peers.iter().all(|peer| cluster.leader == Some(peer.node))
+    }
+
     /// Checks that the host keeps asking, and that it reaches its goal once the cluster is calm.
     pub(super) fn check_progress(&self) -> Verdict {
         let (now, process, cluster) = (self.now(), &self.process, &self.cluster);
@@ -262,7 +273,7 @@ impl Scene<'_> {
         if self.disk.agent.must_end_runs {
             return rules(&[(now > self.calm_from + SECOND * 15, "does not end its VMs")]);
         }
-        let asks = !process.is_welcome && cluster.agrees();
+        let asks = !process.is_welcome && cluster.agrees() && !self.has_only_one_refusal();
         let can_ask = asks && lists[..3].iter().any(|list| healthy(list) > 0);
         let is_honest = !cluster.odd.values().any(|manner| *manner == super::Manner::Faulty);
         let can_find = can_ask || self.is_member() && is_honest && healthy(&self.told) > 0;

@@ -17,6 +17,7 @@
 
 pub mod convert;
 pub mod error;
+pub mod shape;
 
 /// The generated types and services of `blixard.v1`.
 #[expect(clippy::allow_attributes, clippy::allow_attributes_without_reason, reason = "generated")]

@@ -1,8 +1,9 @@
-//! The memory of a daemon whose clients do their worst: they send halves of messages, and read no
-//! answers.
+//! The memory of a daemon whose clients do their worst. They send halves of messages and long lists of
+//! empty items, and read no answers.
 
 use std::fs;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use blixard::net::{Address, KeyPair, Tls, connect, local_socket};
@@ -30,7 +31,7 @@ const VMS: usize = 10_000;
 
 /// The connections of each kind of caller, and the calls on each of them.
 const CONNECTIONS: usize = 12;
-const CALLS: usize = 100;
+const CALLS: usize = 120;
 
 /// The peak memory of a process.
 fn peak_mib(pid: u32) -> u64 {
@@ -70,6 +71,17 @@ fn whole(message: &[u8]) -> Body {
     Body::new(StreamBody::new(tokio_stream::once(Ok::<_, tonic::Status>(Frame::data(Bytes::from(head))))))
 }
 
+/// A `CreateVmRequest` whose spec has 131,072 empty ports. The stream does not end after it.
+fn empty_ports() -> Body {
+    static MESSAGE: LazyLock<Bytes> = LazyLock::new(|| {
+        // Field 3 is the spec, with 256 KiB. Its field 8 is a port.
+        let message = [&[0x1a, 0x80, 0x80, 0x10][..], &[0x42, 0].repeat(128 << 10)].concat();
+        [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into()
+    });
+    let frames = tokio_stream::once(MESSAGE.clone()).chain(tokio_stream::pending());
+    Body::new(StreamBody::new(frames.map(|part| Ok::<_, tonic::Status>(Frame::data(part)))))
+}
+
 /// Calls a method without reading the answer. The connection stays open.
 fn call(calls: &mut JoinSet<()>, mut channel: Channel, method: &str, body: Body) {
     let request = Request::post(format!("/blixard.v1.{method}"))
@@ -86,21 +98,48 @@ fn call(calls: &mut JoinSet<()>, mut channel: Channel, method: &str, body: Body)
     });
 }
 
-/// Everything that the callers of a channel can do, several times.
-fn attack(calls: &mut JoinSet<()>, channel: &Channel) {
-    // Fields 3 and 4 of `ListVmsRequest`: the largest pages.
-    let largest_page = [0x18, 0xff, 0xff, 0xff, 0xff, 0x07];
-    for _ in 0..CALLS / 5 {
-        call(calls, channel.clone(), "PeerService/Exchange", half_of(32 << 20));
-        call(calls, channel.clone(), "VmService/Create", half_of(3 << 20));
-        call(calls, channel.clone(), "VmService/List", whole(&largest_page));
-        call(calls, channel.clone(), "AccessService/Changes", whole(&[0x08, 0xff, 0x7f]));
-        call(calls, channel.clone(), "ClusterService/Backup", whole(&[]));
+/// A method, and what a caller sends to it.
+type Attack = (&'static str, fn() -> Body);
+
+/// Makes the calls of a channel. The attacks take turns.
+fn attack(calls: &mut JoinSet<()>, channel: &Channel, attacks: &[Attack]) {
+    for (method, body) in attacks.iter().cycle().take(CALLS) {
+        call(calls, channel.clone(), method, body());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_cannot_use_up_the_memory_of_a_daemon() {
+    stays_below_its_limit(&[
+        ("PeerService/Exchange", || half_of(32 << 20)),
+        ("VmService/Create", || half_of(3 << 20)),
+        // Field 3 of `ListVmsRequest`: the largest pages.
+        ("VmService/List", || whole(&[0x18, 0xff, 0xff, 0xff, 0xff, 0x07])),
+        ("AccessService/Changes", || whole(&[0x08, 0xff, 0x7f])),
+        ("ClusterService/Backup", || whole(&[])),
+    ])
+    .await;
+}
+
+/// These services once had no budget.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn halves_of_requests_about_guests_images_and_volumes_use_a_budget() {
+    stays_below_its_limit(&[
+        ("GuestService/Exec", || half_of(256 << 10)),
+        ("ImageService/Pull", || half_of(256 << 10)),
+        ("VolumeService/Resize", || half_of(256 << 10)),
+        ("UsageService/Usage", || half_of(256 << 10)),
+    ])
+    .await;
+}
+
+/// An empty item has 2 bytes in a request, and many more in memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_lists_in_requests_use_a_budget() {
+    stays_below_its_limit(&[("VmService/Create", empty_ports)]).await;
+}
+
+async fn stays_below_its_limit(attacks: &[Attack]) {
     let mut cluster = Cluster::one().await;
     large_state::install(&mut cluster, VMS, 1_000).await;
     let address = cluster.address(1).to_owned();
@@ -118,14 +157,14 @@ async fn clients_cannot_use_up_the_memory_of_a_daemon() {
         }
     }
     let mut calls = JoinSet::new();
-    others.iter().for_each(|channel| attack(&mut calls, channel));
+    others.iter().for_each(|channel| attack(&mut calls, channel, attacks));
     sleep(Duration::from_secs(2)).await;
     let caller = cluster.caller();
     let began = Instant::now();
     while caller.status(1, false).await.is_none() {
         assert!(began.elapsed() < Duration::from_secs(20), "people keep out users of the machine");
     }
-    users.iter().for_each(|channel| attack(&mut calls, channel));
+    users.iter().for_each(|channel| attack(&mut calls, channel, attacks));
     // Until the daemon has closed the connections with unread answers.
     let began = Instant::now();
     while caller.status(1, false).await.is_none() || began.elapsed() < Duration::from_secs(10) {

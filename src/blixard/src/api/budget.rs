@@ -5,40 +5,35 @@
 //!
 //! A call waits for enough room for a large answer. From the encoded answer on, it keeps room for the
 //! actual size, until the client has received it. A client that does not read its answers loses its
-//! connection.
+//! connection. [`requests`](super::requests) has the rules for what a client sends.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use blixard_node::access::Caller;
 use blixard_node::error::RequestError;
 use blixard_proto::error::status;
+use blixard_proto::shape::Shape;
 use bytes::Bytes;
-use hyper::body::{Body as _, Frame, SizeHint};
+use hyper::body::{Body as _, Frame};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tower::Service;
 
+use super::requests::{Incoming, REQUESTS_BYTES_MAX, Received};
 use super::unread::{Unread, UnreadAnswers};
 use crate::net::Origin;
 
-/// The largest total size of the requests that are received or worked on.
-const REQUESTS_BYTES_MAX: usize = 16 << 20;
-
 /// The largest total size of the answers that are made or sent.
 const ANSWERS_BYTES_MAX: usize = 16 << 20;
-
-/// How long a client may take to send a request.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
 
 /// How long a call waits for room.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -51,23 +46,36 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 enum Method {
     /// It may have a long answer, or a stream of them. While an answer is made, it is in memory in several forms.
     Long(u32),
-    /// It reads a VM or notes, which are nearly always small. A large answer is refused if there is no room for it.
+    /// It reads something that is nearly always small. A large answer is refused if there is no room for it.
     Get,
     Short,
+    /// It waits for a guest, and takes no room meanwhile.
+    Exec,
+    /// It may last for hours. Its answer is short, or a stream whose queue has a limit of its own.
+    Lasting,
 }
 
 impl Method {
     fn at(path: &str) -> Self {
-        match path.rsplit('/').next().unwrap_or_default() {
-            "List" | "Changes" | "Backup" => Self::Long(4 << 20),
-            "Status" => Self::Long(1 << 20),
-            "Get" | "Notes" => Self::Get,
+        let (service, method) = path.rsplit_once('/').unwrap_or_default();
+        match (service.rsplit('.').next().unwrap_or_default(), method) {
+            ("ImageService", "List") | (_, "Get" | "Notes" | "Usage" | "Snapshots") => Self::Get,
+            (_, "Exec") => Self::Exec,
+            ("GuestService" | "ImageService" | "VolumeService" | "Health" | "ServerReflection", _) => {
+                Self::Lasting
+            }
+            (_, "List" | "Changes" | "Backup") => Self::Long(4 << 20),
+            (_, "Status") => Self::Long(1 << 20),
             _ => Self::Short,
         }
     }
 
     fn room(self) -> u32 {
-        if let Self::Long(len) = self { len } else { 64 << 10 }
+        match self {
+            Self::Long(len) => len,
+            Self::Get | Self::Short => 64 << 10,
+            Self::Exec | Self::Lasting => 0,
+        }
     }
 }
 
@@ -84,6 +92,8 @@ struct Budget {
     who: &'static str,
     calls_max: usize,
     calls: Arc<Semaphore>,
+    /// Calls that wait for guests and disks must not keep the others out.
+    slow_calls: Arc<Semaphore>,
     requests: Arc<Semaphore>,
     answers: Arc<Semaphore>,
     unread: UnreadAnswers,
@@ -101,6 +111,7 @@ impl Budget {
             who,
             calls_max,
             calls: Arc::new(Semaphore::new(calls_max)),
+            slow_calls: Arc::new(Semaphore::new(calls_max)),
             requests: Arc::new(Semaphore::new(REQUESTS_BYTES_MAX)),
             answers: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
             unread: UnreadAnswers::default(),
@@ -114,7 +125,9 @@ impl Budget {
 
     /// Waits for room for an answer.
     async fn enter(&self, method: Method) -> Result<Room, Status> {
-        let call = Arc::clone(&self.calls).try_acquire_owned();
+        let calls =
+            if matches!(method, Method::Exec | Method::Lasting) { &self.slow_calls } else { &self.calls };
+        let call = Arc::clone(calls).try_acquire_owned();
         let call = call.map_err(|_| self.is_full("queue of requests from", self.calls_max))?;
         match timeout(WAIT_MAX, Arc::clone(&self.answers).acquire_many_owned(method.room())).await {
             Ok(Ok(answer)) => Ok(Room { method, _call: call, answer, unread: self.unread.clone() }),
@@ -186,11 +199,16 @@ where
                 Ok(room) => room,
                 Err(status) => return Ok(status.into_http()),
             };
-            let received = Arc::new(Received { budget, len: AtomicUsize::new(0) });
-            let request = request.map(|body| Body::new(Incoming::new(body, Arc::clone(&received))));
+            let shape = Shape::at(request.uri().path());
+            let received = Received::new(budget.who, Arc::clone(&budget.requests));
+            let request = request.map(|body| Body::new(Incoming::new(body, shape, Arc::clone(&received))));
             let response = service.call(request).await?;
             drop(received);
-            Ok(keep_room(response, room, origin).await)
+            Ok(if room.method == Method::Lasting {
+                response
+            } else {
+                keep_room(response, room, origin).await
+            })
         })
     }
 }
@@ -211,80 +229,6 @@ async fn keep_room(response: Response<Body>, mut room: Room, origin: Option<Orig
     }
     let unread = origin.filter(|_| len.is_some()).map(|origin| room.unread.add(origin));
     Response::from_parts(head, Body::new(Outgoing { first, unread, body, room: Some(Arc::new(room)) }))
-}
-
-/// The memory of a request.
-#[derive(Debug)]
-struct Received {
-    budget: Arc<Budget>,
-    len: AtomicUsize,
-}
-
-impl Received {
-    fn grow(&self, len: usize) -> Result<(), Status> {
-        let len = u32::try_from(len).unwrap_or(u32::MAX);
-        let room = self.budget.requests.try_acquire_many(len);
-        room.map_err(|_| self.budget.is_full("memory (in bytes) for requests of", REQUESTS_BYTES_MAX))?
-            .forget();
-        self.len.fetch_add(len as usize, Ordering::Relaxed);
-        Ok(())
-    }
-}
-
-impl Drop for Received {
-    fn drop(&mut self) {
-        self.budget.requests.add_permits(*self.len.get_mut());
-    }
-}
-
-/// The body of a request.
-struct Incoming {
-    body: Body,
-    received: Arc<Received>,
-    began: Instant,
-    /// Set when the request has to be waited for. Most arrive at once.
-    late: Option<Pin<Box<Sleep>>>,
-}
-
-impl Incoming {
-    fn new(body: Body, received: Arc<Received>) -> Self {
-        Self { body, received, began: Instant::now(), late: None }
-    }
-
-    fn is_late(&mut self, cx: &mut Context<'_>) -> bool {
-        let late = self.late.get_or_insert_with(|| Box::pin(sleep_until(self.began + REQUEST_MAX)));
-        late.as_mut().poll(cx).is_ready()
-    }
-}
-
-impl hyper::body::Body for Incoming {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        match Pin::new(&mut self.body).poll_frame(cx) {
-            Poll::Ready(Some(Ok(frame))) => {
-                let grown = self.received.grow(frame.data_ref().map_or(0, Bytes::len));
-                Poll::Ready(Some(grown.map(|()| frame)))
-            }
-            Poll::Pending if self.is_late(cx) => {
-                let late = format!("the request was not complete within {REQUEST_MAX:?}");
-                Poll::Ready(Some(Err(Status::deadline_exceeded(late))))
-            }
-            other => other,
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }
 
 /// The body of an answer. Its parts keep the room until the connection has sent them.
@@ -340,18 +284,16 @@ mod tests {
     use tonic::transport::server::Connected as _;
 
     use super::*;
+    use crate::api::requests::tests::message;
     use crate::net::{self, Connection};
 
-    /// A service that answers with as many bytes as the request has.
+    /// Calls a service that answers with `len` bytes.
     async fn call(budgets: &Budgets, path: &str, len: usize) -> Response<Body> {
-        let service = tower::service_fn(|request: Request<Body>| async {
-            let received = request.into_body().collect().await;
-            Ok(match received {
-                Ok(body) => Response::new(Body::new(Full::new(body.to_bytes()))),
-                Err(status) => status.into_http(),
-            })
+        let service = tower::service_fn(move |request: Request<Body>| async move {
+            request.into_body().collect().await.unwrap();
+            Ok(Response::new(Body::new(Full::new(Bytes::from(vec![1; len])))))
         });
-        let request = Request::post(path).body(Body::new(Full::new(Bytes::from(vec![1; len])))).unwrap();
+        let request = Request::post(path).body(Body::new(Full::new(Bytes::from(message(10_000))))).unwrap();
         Budgeted::new(service, budgets).call(request).await.unwrap()
     }
 
@@ -432,12 +374,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn request_larger_than_the_budget_is_refused() {
+    async fn commands_in_guests_do_not_keep_other_calls_out() {
         let budgets = Budgets::default();
-        let refused = call(&budgets, "/Service/Create", REQUESTS_BYTES_MAX + 1).await;
-        let status = Status::from_header_map(refused.headers()).unwrap();
-        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        drop(refused);
-        assert_eq!(free(&budgets), ALL);
+        let mut running = Vec::new();
+        while let Ok(room) = budgets.people.enter(Method::at("/blixard.v1.GuestService/Exec")).await {
+            running.push(room);
+        }
+        assert_eq!((running.len(), free(&budgets)), (256, ALL));
     }
 }

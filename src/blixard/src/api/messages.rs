@@ -26,6 +26,7 @@ use tower::Service;
 use super::access;
 use super::pace::Pace;
 use super::peer::Room;
+use super::requests::HEAD_LEN;
 use crate::net::{Origin, Peers};
 
 /// Small messages have a budget of their own. Heartbeats must not wait behind large messages.
@@ -43,9 +44,6 @@ const STRANGER_LEN_MAX: usize = 64 << 10;
 /// How long a node may take to send a message, including the time until there is room for it.
 const MESSAGE_MAX: Duration = Duration::from_secs(60);
 const STRANGER_MESSAGE_MAX: Duration = Duration::from_secs(10);
-
-/// The length of the head of a gRPC message: whether it is compressed, and its length.
-const HEAD_LEN: usize = 5;
 
 #[derive(Clone, Debug)]
 struct Budgets {

@@ -22,6 +22,8 @@ mod people;
 #[cfg(not(madsim))]
 mod record;
 mod refusals;
+#[cfg(not(madsim))]
+mod requests;
 mod sessions;
 #[cfg(not(madsim))]
 mod unread;
@@ -169,9 +171,9 @@ impl Services {
         #[cfg(not(madsim))]
         let router = with_unsimulated_services(
             server()
-                .add_service(InterceptedService::new(Budgeted::new(vms, &budgets), access::known(&self)))
-                .add_service(InterceptedService::new(Budgeted::new(cluster, &budgets), access::known(&self)))
-                .add_service(InterceptedService::new(Budgeted::new(people, &budgets), access::known(&self)))
+                .add_service(budgeted(vms, &budgets, access::known(&self)))
+                .add_service(budgeted(cluster, &budgets, access::known(&self)))
+                .add_service(budgeted(people, &budgets, access::known(&self)))
                 .add_service(messages::Budgeted::new(peers, self.peers.clone())),
             self,
             &budgets,
@@ -305,14 +307,17 @@ fn with_unsimulated_services(
         .build_v1()?;
     let (known, trusted) = (access::known(&services), access::trusted(&services));
     Ok(router
-        .add_service(InterceptedService::new(
-            Budgeted::new(RecordServiceServer::new(services.clone()), budgets),
-            known.clone(),
-        ))
-        .add_service(InterceptedService::new(UsageServiceServer::new(services.clone()), known.clone()))
-        .add_service(InterceptedService::new(GuestServiceServer::new(services.clone()), known.clone()))
-        .add_service(InterceptedService::new(ImageServiceServer::new(services.clone()), known.clone()))
-        .add_service(InterceptedService::new(VolumeServiceServer::new(services), known))
-        .add_service(InterceptedService::new(health_service, trusted.clone()))
-        .add_service(InterceptedService::new(reflection, trusted)))
+        .add_service(budgeted(RecordServiceServer::new(services.clone()), budgets, known.clone()))
+        .add_service(budgeted(UsageServiceServer::new(services.clone()), budgets, known.clone()))
+        .add_service(budgeted(GuestServiceServer::new(services.clone()), budgets, known.clone()))
+        .add_service(budgeted(ImageServiceServer::new(services.clone()), budgets, known.clone()))
+        .add_service(budgeted(VolumeServiceServer::new(services), budgets, known))
+        .add_service(budgeted(health_service, budgets, trusted.clone()))
+        .add_service(budgeted(reflection, budgets, trusted)))
+}
+
+/// A service for the callers that `admit` accepts. Their calls use a budget.
+#[cfg(not(madsim))]
+fn budgeted<S, A>(service: S, budgets: &budget::Budgets, admit: A) -> InterceptedService<Budgeted<S>, A> {
+    InterceptedService::new(Budgeted::new(service, budgets), admit)
 }

@@ -123,6 +123,9 @@ impl<'t, 's> Lines<'t, 's> {
             Event::DiskSpace { is_low, .. } => told(word!(TOLD, "disk-space"), is_low.into(), 0),
             Event::OtherCluster { from, .. } => told(word!(TOLD, "other-cluster"), from.0, 0),
             Event::Refused { .. } => told(word!(TOLD, "refused"), 0, 0),
+            Event::MayBeBelowLevel { from, cluster } => {
+                told(word!(TOLD, "may-be-below-level"), from.0, cluster.0.into());
+            }
             Event::Joined => told(word!(TOLD, "joined"), 0, 0),
             Event::ReadyToShutDown => told(word!(TOLD, "ready-to-shut-down"), 0, 0),
             Event::LevelRaised { level } => told(word!(TOLD, "level-raised"), level.0.into(), 0),

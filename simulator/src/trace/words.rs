@@ -66,6 +66,7 @@ pub const TOLD: &[&str] = &[
     "invalid-message",
     "disk-space",
     "other-cluster",
+    "may-be-below-level",
 ];
 
 /// Reports of hypervisors.

@@ -107,4 +107,7 @@ pub enum Event {
     /// The cluster's feature level is above the one of this process, which has to exit. The turn
     /// has no other effect.
     BelowLevel { cluster: Level, own: Level },
+    /// A single member keeps saying that this process is below the cluster's feature level. The node
+    /// goes on until a second member confirms that.
+    MayBeBelowLevel { from: NodeId, cluster: Level },
 }

@@ -41,6 +41,8 @@ pub(crate) struct Join {
     refused_by: Option<NodeId>,
     /// That refusal named a feature level. It says nothing about a removal.
     is_for_level: bool,
+    /// The operator was told that a single member keeps refusing the node for its level.
+    has_warned: bool,
     /// The member whose refusal was dropped, because another one knew no leader.
     refused_earlier: Option<NodeId>,
     /// The member that has not answered the last request yet.
@@ -69,7 +71,7 @@ checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
         10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 is_for_level,
-        17 refused_earlier, 18 member_since
+        17 refused_earlier, 18 member_since, 19 has_warned
     });
 }
 
@@ -93,6 +95,7 @@ impl Join {
             doubted: false,
             refused_by: None,
             is_for_level: false,
+            has_warned: false,
             refused_earlier: None,
             asked: None,
             knows_one: false,
@@ -289,7 +292,12 @@ impl Join {
             // It answers an earlier process, which had an older version.
             Body::Refused { below: Some(level), .. } if level <= ctx.level() => {}
             Body::Refused { reason, below } if !self.refused => {
+                let is_repeated = self.is_for_level && self.refused_by == Some(from);
                 if self.is_member(ctx.me) && !self.is_confirmed(from, below.is_some(), ctx) {
+                    if let Some(cluster) = below.filter(|_| is_repeated && !self.has_warned) {
+                        self.has_warned = true;
+                        ctx.event(Event::MayBeBelowLevel { from, cluster });
+                    }
                     return ctx.hit(Probe::RefusalUnconfirmed);
                 }
                 match below {

@@ -43,6 +43,12 @@ pub(super) fn log(event: &Event) {
         Event::BelowLevel { cluster, own } => {
             tracing::error!(%cluster, %own, "below the cluster's feature level");
         }
+        Event::MayBeBelowLevel { from, cluster } => tracing::warn!(
+            from = from.0,
+            %cluster,
+            "a member refuses this node as too old for the cluster's feature level, and no other member has \
+             confirmed that; install the version of the other members"
+        ),
         Event::Joined => tracing::info!("joined the cluster"),
         Event::ReadyToShutDown => {
             tracing::info!("ready to shut down: leadership transfer finished or timed out");

@@ -439,6 +439,16 @@ fn own_answer_does_not_cancel_a_refusal() {
     assert_eq!(agent.events, [below_level()]);
 }
 
+#[test]
+fn member_warns_once_if_a_single_member_keeps_refusing_its_level() {
+    let before = TestAgent::with_members(&[1, HOST.0, 2]);
+    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
+    for _ in 0..10 {
+        agent.run(SECOND).deliver(1, refused(Some(Level(9))));
+    }
+    assert_eq!(agent.events, [Event::MayBeBelowLevel { from: NodeId(1), cluster: Level(9) }]);
+}
+
 /// Host 2 was removed too, so it never learns of a leader.
 #[test]
 fn removal_is_confirmed_although_another_host_knows_no_leader() {

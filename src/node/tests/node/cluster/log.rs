@@ -35,6 +35,7 @@ impl Cluster {
             }
             Event::LevelRaised { level } => format!("raised the feature level to {level}"),
             Event::BelowLevel { cluster, own } => format!("has feature level {own}, the cluster {cluster}"),
+            Event::MayBeBelowLevel { from, cluster } => format!("is below level {cluster}, says {from}"),
             Event::Joined => "joined".to_owned(),
             Event::ReadyToShutDown => "is ready to shut down".to_owned(),
         };

@@ -256,7 +256,9 @@ impl Search {
     fn plan(&mut self, family: Option<u64>, origin: &str, scenario: &Scenario, seed: u64) {
         let (name, description) = (format!("explored-{seed}"), "From the guided search.".into());
         let resolved = random::resolve(scenario, seed).into_owned();
-        let scenario = Scenario { name, description, seed: Some(seed), ..resolved }.to_toml();
+        // The expected result of the parent says nothing about this run.
+        let expect = Expect::default();
+        let scenario = Scenario { name, description, seed: Some(seed), expect, ..resolved }.to_toml();
         self.next.push_back(Planned { family, origin: origin.into(), scenario });
     }
 }

@@ -46,6 +46,14 @@ fn search_returns_each_failure_once_with_its_seed() {
 }
 
 #[test]
+fn run_does_not_inherit_the_expected_result_of_its_parent() {
+    let mut parent = parsed(REHEARSALS);
+    parent.expect.outcome = Outcome::Inconclusive;
+    let search = Search::new(7, vec![parent]);
+    assert_eq!(parsed(&search.next[0].scenario).expect.outcome, Outcome::Held);
+}
+
+#[test]
 fn parts_that_are_turned_off_give_no_runs() {
     let origins =
         |parts| Vec::from_iter(after(Search::new(7, Vec::new()).without(parts), 80, 2).origins.into_keys());

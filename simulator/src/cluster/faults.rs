@@ -269,9 +269,8 @@ impl Simulation<'_, Cluster> {
         let is_sound = |node| {
             self.is_intact(node) && self.home_of(node).is_some_and(|host| !self.hosts[host].own.suspect)
         };
-        let super::Members { voters, going, .. } = &self.system.members;
-        let next: Vec<NodeId> = voters.iter().copied().filter(|voter| !going.contains(voter)).collect();
-        views().flat_map(|view| [&view.voters, &view.outgoing]).chain([&next]).all(|half| {
+        let next = self.system.removals.remaining_voters(&self.system.members);
+        views().flat_map(|view| [&view.voters, &view.outgoing]).chain(&next).all(|half| {
             let intact = half.iter().filter(|voter| self.is_intact(**voter)).count();
             let remaining = half.iter().filter(|voter| **voter != leaving && is_sound(**voter)).count();
             // An old view without a quorum is in use nowhere.

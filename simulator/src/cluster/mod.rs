@@ -126,19 +126,28 @@ struct Members {
     learners: Vec<NodeId>,
     /// The log index of the membership change. 0 until the node has applied it.
     at: u64,
-    /// The voters that a later entry removes, if that is applied.
-    going: Vec<NodeId>,
 }
 
-impl Members {
-    /// Notes the changes of voters among entries that a node has written.
-    fn note_proposals(&mut self, entries: &[LogEntry]) {
-        let changes =
-            entries.iter().filter(|entry| entry.kind == EntryKind::Membership && entry.index > self.at);
-        for change in changes.filter_map(|entry| decode_conf_change(&entry.data).ok()) {
+/// The members that each proposed change removes, with the index of its entry.
+#[derive(Debug, Default)]
+struct Removals(BTreeSet<(u64, Vec<NodeId>)>);
+
+impl Removals {
+    /// Notes the changes of members among entries that a node has written.
+    fn note(&mut self, entries: &[LogEntry]) {
+        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Membership) {
+            let Ok(change) = decode_conf_change(&entry.data) else { continue };
             let removals = change.changes.iter().filter(|single| single.change_type as u64 == REMOVE);
-            self.going.extend(removals.map(|single| NodeId(single.node_id)));
+            self.0.insert((entry.index, removals.map(|single| NodeId(single.node_id)).collect()));
         }
+    }
+
+    /// The voters that remain after each change that may still follow `members`.
+    fn remaining_voters(&self, members: &Members) -> Vec<Vec<NodeId>> {
+        let later = self.0.iter().filter(|(index, _)| *index > members.at);
+        later
+            .map(|(_, going)| members.voters.iter().copied().filter(|voter| !going.contains(voter)).collect())
+            .collect()
     }
 }
 
@@ -168,6 +177,7 @@ struct Cluster {
     members: Members,
     /// The members as each host's node last reported them.
     views: Vec<Members>,
+    removals: Removals,
     /// The members whose disks are gone, with the reason and the time.
     lost: BTreeMap<NodeId, (&'static str, u64)>,
     faulty_members: FaultyMembers,

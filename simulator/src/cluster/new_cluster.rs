@@ -91,6 +91,7 @@ impl Simulation<'_, Cluster> {
         self.system.views.iter_mut().for_each(|view| *view = Members::default());
         self.system.views[first] = members.clone();
         self.system.members = members;
+        self.system.removals = Default::default();
         self.system.operator.forget_all();
         self.end_volume_moves(false);
         self.system.people.forget_requests();

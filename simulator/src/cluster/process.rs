@@ -479,7 +479,7 @@ impl Simulation<'_, Cluster> {
                 if !outgoing.is_empty() {
                     self.trigger(Trigger::Exchange, number);
                 }
-                self.system.views[number] = Members { voters, outgoing, learners, ..Members::default() };
+                self.system.views[number] = Members { voters, outgoing, learners, at: 0 };
             }
             NodeEvent::InvalidMessage { from, reason, .. } => self.on_invalid_message(number, from, &reason),
             _ => {}

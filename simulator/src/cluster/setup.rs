@@ -58,6 +58,7 @@ impl Cluster {
             people: People::new(scenario.workload.people, Rng::new(seed, streams::PEOPLE)),
             members,
             views,
+            removals: Default::default(),
             lost: BTreeMap::new(),
             faulty_members: FaultyMembers::default(),
             greedy_guests: Default::default(),

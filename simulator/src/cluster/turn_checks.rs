@@ -58,7 +58,7 @@ impl Simulation<'_, Cluster> {
         let Some(process) = &mut host.process else { return };
         let sent = process.network().take();
         // The followers may get an entry whose write never ends.
-        host.own.disk.inspect_batch(|batch| self.system.members.note_proposals(&batch.append));
+        host.own.disk.inspect_batch(|batch| self.system.removals.note(&batch.append));
         let result = host.own.persistence.sent_early(host.node, &sent);
         process.network().give_back(sent);
         self.fail_at_end(result);
@@ -91,7 +91,7 @@ impl Simulation<'_, Cluster> {
         self.system.checkers.note(self.true_time(), result);
         self.fail_at_end(persisted.and(fine));
         self.check_admitted(number);
-        written.iter().for_each(|batch| self.system.members.note_proposals(&batch.append));
+        written.iter().for_each(|batch| self.system.removals.note(&batch.append));
         if written.as_ref().is_some_and(|batch| batch.snapshot_part.is_some()) {
             self.maybe_ask_for_backup(number);
         }

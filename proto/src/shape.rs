@@ -4,7 +4,7 @@
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// The memory of a string, an item of a list or an entry of a map, without its content.
+/// The estimated memory of a string, an item of a list or an entry of a map, without its content.
 const FIELD_LEN: usize = 64;
 
 /// The shape of the requests of a method.
@@ -27,7 +27,7 @@ impl Shape {
         include!(concat!(env!("OUT_DIR"), "/shapes.rs"))
     }
 
-    /// An upper estimate for the memory of the decoded `message`. `None` if it is not a Protobuf message.
+    /// An estimate of the memory of the decoded `message`. `None` if it is not a Protobuf message.
     #[must_use]
     pub fn memory_of(self, message: &[u8]) -> Option<usize> {
         Some(message.len() + FIELD_LEN * self.nested.fields_with_length(message)?)

@@ -23,7 +23,7 @@ use tonic::body::Body;
 /// The largest total size of the requests that are received or worked on.
 pub(super) const REQUESTS_BYTES_MAX: usize = 16 << 20;
 
-/// The memory that each call has without the budget. So large requests cannot keep small ones out.
+/// The memory that each call has without the budget. So a small request passes a full budget.
 const FREE_LEN: usize = 4 << 10;
 
 /// The longest message.

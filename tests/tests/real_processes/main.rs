@@ -19,6 +19,7 @@ mod examples;
 mod failover;
 mod feature_levels;
 mod first_vm;
+mod floods;
 mod frozen_vms;
 mod full_disk;
 mod guest_output;

@@ -34,25 +34,22 @@ const CONNECTIONS: usize = 12;
 const CALLS: usize = 120;
 
 /// The peak memory of a process.
-fn peak_mib(pid: u32) -> u64 {
+pub(super) fn peak_mib(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
 }
 
-/// A connection that receives as little as possible before it is asked for more.
-fn endpoint(address: &str) -> Endpoint {
+/// A connection whose calls receive `window` bytes before they are asked for more.
+pub(super) async fn local_user(address: &str, window: u32) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-    endpoint.initial_stream_window_size(1).initial_connection_window_size(65_535)
-}
-
-async fn local_user(address: &str) -> Channel {
+    let endpoint = endpoint.initial_stream_window_size(window).initial_connection_window_size(65_535);
     let socket = local_socket::path(address.parse::<SocketAddr>().unwrap());
     let dial = tower::service_fn(move |_| {
         let socket = socket.clone();
         async move { UnixStream::connect(socket).await.map(TokioIo::new) }
     });
-    endpoint(address).connect_with_connector(dial).await.unwrap()
+    endpoint.connect_with_connector(dial).await.unwrap()
 }
 
 /// The beginning of a gRPC message of `len` bytes. The rest never comes.
@@ -108,38 +105,48 @@ fn attack(calls: &mut JoinSet<()>, channel: &Channel, attacks: &[Attack]) {
     }
 }
 
+const MIXED: &[Attack] = &[
+    ("PeerService/Exchange", || half_of(32 << 20)),
+    ("VmService/Create", || half_of(3 << 20)),
+    // Field 3 of `ListVmsRequest`: the largest pages.
+    ("VmService/List", || whole(&[0x18, 0xff, 0xff, 0xff, 0xff, 0x07])),
+    ("AccessService/Changes", || whole(&[0x08, 0xff, 0x7f])),
+    ("ClusterService/Backup", || whole(&[])),
+];
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_cannot_use_up_the_memory_of_a_daemon() {
-    stays_below_its_limit(&[
-        ("PeerService/Exchange", || half_of(32 << 20)),
-        ("VmService/Create", || half_of(3 << 20)),
-        // Field 3 of `ListVmsRequest`: the largest pages.
-        ("VmService/List", || whole(&[0x18, 0xff, 0xff, 0xff, 0xff, 0x07])),
-        ("AccessService/Changes", || whole(&[0x08, 0xff, 0x7f])),
-        ("ClusterService/Backup", || whole(&[])),
-    ])
-    .await;
+    stays_below_its_limit(CONNECTIONS, MIXED).await;
+}
+
+/// Connections once had no common budget.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_busy_connections_use_a_budget() {
+    stays_below_its_limit(10 * CONNECTIONS, MIXED).await;
 }
 
 /// These services once had no budget.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn halves_of_requests_about_guests_images_and_volumes_use_a_budget() {
-    stays_below_its_limit(&[
-        ("GuestService/Exec", || half_of(256 << 10)),
-        ("ImageService/Pull", || half_of(256 << 10)),
-        ("VolumeService/Resize", || half_of(256 << 10)),
-        ("UsageService/Usage", || half_of(256 << 10)),
-    ])
+    stays_below_its_limit(
+        CONNECTIONS,
+        &[
+            ("GuestService/Exec", || half_of(256 << 10)),
+            ("ImageService/Pull", || half_of(256 << 10)),
+            ("VolumeService/Resize", || half_of(256 << 10)),
+            ("UsageService/Usage", || half_of(256 << 10)),
+        ],
+    )
     .await;
 }
 
 /// An empty item has 2 bytes in a request, and many more in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_lists_in_requests_use_a_budget() {
-    stays_below_its_limit(&[("VmService/Create", empty_ports)]).await;
+    stays_below_its_limit(CONNECTIONS, &[("VmService/Create", empty_ports)]).await;
 }
 
-async fn stays_below_its_limit(attacks: &[Attack]) {
+async fn stays_below_its_limit(connections: usize, attacks: &[Attack]) {
     let mut cluster = Cluster::one().await;
     large_state::install(&mut cluster, VMS, 1_000).await;
     let address = cluster.address(1).to_owned();
@@ -149,8 +156,8 @@ async fn stays_below_its_limit(attacks: &[Attack]) {
     grant(&address, &viewer).await;
     let stranger = KeyPair::generate().unwrap();
     let (mut users, mut others) = (Vec::new(), Vec::new());
-    for _ in 0..CONNECTIONS {
-        users.push(local_user(&address).await);
+    for _ in 0..connections {
+        users.push(local_user(&address, 1).await);
         for key in [&viewer, &stranger] {
             let at = Address { at: address.clone(), key: None };
             others.push(connect(Tls::new(key).unwrap())(at).await.unwrap());
@@ -180,7 +187,7 @@ async fn stays_below_its_limit(attacks: &[Attack]) {
 /// Makes the owner of a key a viewer.
 async fn grant(address: &str, viewer: &KeyPair) {
     let login = KeyPair::generate().unwrap();
-    let mut admin = AccessServiceClient::new(local_user(address).await);
+    let mut admin = AccessServiceClient::new(local_user(address, 1).await);
     let role = UserRole::Viewer.into();
     let key = login.public().0.to_vec();
     admin.grant(GrantRequest { id: None, name: "eve".into(), role, login: key }).await.unwrap();

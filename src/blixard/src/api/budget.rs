@@ -28,7 +28,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tower::Service;
 
-use super::requests::{Incoming, REQUESTS_BYTES_MAX, Received};
+use super::requests::{Incoming, REQUESTS_BYTES_MAX, Received, report_reads};
 use super::unread::{Unread, UnreadAnswers};
 use crate::net::Origin;
 
@@ -201,7 +201,8 @@ where
             };
             let shape = Shape::at(request.uri().path());
             let received = Received::new(budget.who, Arc::clone(&budget.requests));
-            let request = request.map(|body| Body::new(Incoming::new(body, shape, Arc::clone(&received))));
+            let request = report_reads(request)
+                .map(|body| Body::new(Incoming::new(body, shape, Arc::clone(&received))));
             let response = service.call(request).await?;
             drop(received);
             Ok(if room.method == Method::Lasting {

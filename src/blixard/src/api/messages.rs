@@ -26,7 +26,7 @@ use tower::Service;
 use super::access;
 use super::pace::Pace;
 use super::peer::Room;
-use super::requests::HEAD_LEN;
+use super::requests::{HEAD_LEN, report_reads};
 use crate::net::{Origin, Peers};
 
 /// Small messages have a budget of their own. Heartbeats must not wait behind large messages.
@@ -101,7 +101,7 @@ where
         let room = Room::new(self.budgets.strangers.clone());
         request.extensions_mut().insert(room.clone());
         let (peers, budgets) = (self.peers.clone(), self.budgets.clone());
-        let request = request.map(|body| {
+        let request = report_reads(request).map(|body| {
             Body::new(Messages {
                 body,
                 rest: Bytes::new(),

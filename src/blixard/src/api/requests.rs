@@ -19,6 +19,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::http::Request;
+
+use crate::net::Origin;
 
 /// The largest total size of the requests that are received or worked on.
 pub(super) const REQUESTS_BYTES_MAX: usize = 16 << 20;
@@ -66,6 +69,14 @@ impl Drop for Received {
     fn drop(&mut self) {
         self.budget.add_permits(*self.taken.get_mut().unwrap_or_else(PoisonError::into_inner));
     }
+}
+
+/// Makes a request tell its connection when data was read. That data no longer counts there.
+pub(super) fn report_reads(request: Request<Body>) -> Request<Body> {
+    let Some(origin) = request.extensions().get::<Origin>().cloned() else { return request };
+    let report =
+        move |frame: &Frame<Bytes>| frame.data_ref().iter().for_each(|data| origin.has_read(data.len()));
+    request.map(|body| Body::new(http_body_util::BodyExt::inspect_frame(body, report)))
 }
 
 /// The body of a request. Each of its frames is a whole message that has room.

@@ -1,13 +1,10 @@
 //! Accepts the connections of a daemon: from the network, and from users of this machine.
 
-use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::mpsc::{self, Sender};
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,6 +13,7 @@ use super::browsers::{Browsers, Visit};
 use super::connection::{Caller, Connection};
 use super::local_socket::LocalSocket;
 use super::packet_stream::{self, PacketStream};
+use super::slots::{Slot, Slots};
 use super::tls::{FIRST_BYTE, Greeted, Tls};
 use super::{Peers, relay, vm_stream};
 use crate::hypervisor::run_dir::StateDir;
@@ -25,15 +23,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a caller may take to prove its key.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-
-/// The number of connections from the network whose callers are not members.
-const STRANGERS_MAX: usize = 256;
-
-/// The number of connections of all users of this machine.
-const LOCAL_MAX: usize = 1_024;
-
-/// The number of connections of each user of this machine.
-const USER_MAX: usize = 256;
 
 type Accepted = Sender<io::Result<Connection>>;
 
@@ -58,39 +47,10 @@ pub(super) fn connections(
     Ok(ReceiverStream::new(connections))
 }
 
-/// Connections of which only the newest stay open. So their callers cannot use up the file descriptors
-/// that members need, and a new caller always gets its turn.
-struct Newest {
-    max: usize,
-    max_of_user: usize,
-    /// The connections with their users. Dropping an entry closes the connection.
-    open: VecDeque<(u32, oneshot::Sender<Infallible>)>,
-}
-
-impl Newest {
-    fn new(max: usize, max_of_user: usize) -> Self {
-        Self { max, max_of_user, open: VecDeque::new() }
-    }
-
-    /// Adds a connection, which must close when the result is ready.
-    fn add(&mut self, uid: u32) -> oneshot::Receiver<Infallible> {
-        let (open, closed) = oneshot::channel();
-        self.open.retain(|(_, other)| !other.is_closed());
-        let is_own = |(user, _): &(u32, _)| *user == uid;
-        if self.open.iter().filter(|other| is_own(other)).count() == self.max_of_user {
-            self.open.iter().position(is_own).map(|oldest| self.open.remove(oldest));
-        } else if self.open.len() == self.max {
-            self.open.pop_front();
-        }
-        self.open.push_back((uid, open));
-        closed
-    }
-}
-
 async fn accept_local(listener: UnixListener, tls: Tls, peers: Peers, accepted: Accepted) {
-    let mut users = Newest::new(LOCAL_MAX, USER_MAX);
+    let users = Slots::default();
     while let Some((stream, uid, role)) = next(|| LocalSocket::accept(&listener), &accepted).await {
-        let mut closed = users.add(uid);
+        let mut slot = users.add(uid);
         let (tls, peers, accepted) = (tls.clone(), peers.clone(), accepted.clone());
         tokio::spawn(async move {
             let relayed = async {
@@ -101,11 +61,11 @@ async fn accept_local(listener: UnixListener, tls: Tls, peers: Peers, accepted: 
             };
             let stream = tokio::select! {
                 stream = relayed => stream?,
-                _ = &mut closed => None,
+                () = &mut slot => None,
             };
             if let Some(stream) = stream {
                 let connection = Connection::new(stream, Caller::LocalUser { uid, role });
-                let connection = connection.counted(peers.metrics().connected("local")).until(closed);
+                let connection = connection.counted(peers.metrics().connected("local")).until(slot);
                 let _ = accepted.send(Ok(connection)).await;
             }
             io::Result::Ok(())
@@ -120,13 +80,13 @@ async fn accept_from_network(
     runs: Option<StateDir>,
     accepted: Accepted,
 ) {
-    let mut strangers = Newest::new(STRANGERS_MAX, STRANGERS_MAX);
+    let strangers = Slots::default();
     while let Some((stream, from)) = next(|| listener.accept(), &accepted).await {
-        let closed = strangers.add(0);
+        let slot = strangers.add(0);
         let (tls, peers, accepted) = (tls.clone(), peers.clone(), accepted.clone());
         let runs = runs.clone();
         tokio::spawn(async move {
-            match timeout(HANDSHAKE_MAX, identify(stream, &tls, &peers, closed)).await {
+            match timeout(HANDSHAKE_MAX, identify(stream, &tls, &peers, slot)).await {
                 Ok(Ok(Identified::Browser(visit, browsers))) => browsers.admit(visit).await,
                 Ok(Ok(Identified::Requests(connection))) => drop(accepted.send(Ok(connection)).await),
                 Ok(Ok(Identified::Vm(stream))) => {
@@ -172,12 +132,7 @@ enum Identified {
 
 /// Waits until the caller has proved its key, or the connection is closed. Versions without keys start
 /// with a request.
-async fn identify(
-    stream: TcpStream,
-    tls: &Tls,
-    peers: &Peers,
-    mut closed: oneshot::Receiver<Infallible>,
-) -> io::Result<Identified> {
+async fn identify(stream: TcpStream, tls: &Tls, peers: &Peers, mut slot: Slot) -> io::Result<Identified> {
     stream.set_nodelay(true)?;
     let greeted = async {
         let mut first = [0];
@@ -210,46 +165,16 @@ async fn identify(
     };
     let identified = tokio::select! {
         identified = greeted => identified?,
-        _ = &mut closed => return Err(io::Error::other("too many connections")),
+        () = &mut slot => return Err(io::Error::other("too many connections")),
     };
     if let Identified::Browser(visit, browsers) = identified {
-        return Ok(Identified::Browser(visit.until(closed), browsers));
+        return Ok(Identified::Browser(visit.until(slot), browsers));
     }
     let Identified::Requests(connection) = identified else { return Ok(identified) };
     Ok(Identified::Requests(match connection.caller() {
         Caller::Network { key: Some(key) } if peers.member_with(key).is_some() => {
             connection.counted(peers.metrics().connected("member"))
         }
-        _ => connection.counted(peers.metrics().connected("other")).until(closed),
+        _ => connection.counted(peers.metrics().connected("other")).until(slot),
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn oldest_connection_makes_room_for_a_new_one() {
-        let mut connections = Newest::new(2, 2);
-        let [mut first, mut second] = [connections.add(0), connections.add(0)];
-        assert!(is_open(&mut first) && is_open(&mut second));
-        let mut third = connections.add(0);
-        assert!(!is_open(&mut first) && is_open(&mut second));
-        drop(second);
-        let mut fourth = connections.add(0);
-        assert!(is_open(&mut third) && is_open(&mut fourth), "a connection that has ended takes no room");
-    }
-
-    #[test]
-    fn user_with_many_connections_closes_no_others() {
-        let mut connections = Newest::new(3, 2);
-        let mut other = connections.add(1);
-        let [mut first, mut second, mut third] = [2, 2, 2].map(|uid| connections.add(uid));
-        assert!(!is_open(&mut first));
-        assert!(is_open(&mut other) && is_open(&mut second) && is_open(&mut third));
-    }
-
-    fn is_open(closed: &mut oneshot::Receiver<Infallible>) -> bool {
-        closed.try_recv() == Err(oneshot::error::TryRecvError::Empty)
-    }
 }

@@ -1,15 +1,15 @@
 //! Connections of browsers. They arrive on the port of the members, and never reach the gRPC server.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::{CertificateType, ClientHello};
 
-use super::Certificate;
+use super::slots::Slot;
+use super::{Caller, Certificate, Connection};
 use crate::metrics::OpenConnection;
 
 /// Whether a caller accepts a certificate. Members and commands ask for a bare key only.
@@ -50,27 +50,17 @@ impl Browsers {
 /// A connection of a browser.
 #[derive(Debug)]
 pub struct Visit {
-    stream: Box<TlsStream<TcpStream>>,
-    /// Ready when the connection has to make room for others.
-    closed: Option<oneshot::Receiver<Infallible>>,
-    _open: OpenConnection,
+    pub(crate) connection: Connection,
+    pub(crate) is_http2: bool,
 }
 
 impl Visit {
     pub(super) fn new(stream: TlsStream<TcpStream>, open: OpenConnection) -> Self {
-        Self { stream: Box::new(stream), closed: None, _open: open }
+        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        Self { connection: Connection::new(stream, Caller::Network { key: None }).counted(open), is_http2 }
     }
 
-    pub(super) fn until(self, closed: oneshot::Receiver<Infallible>) -> Self {
-        Self { closed: Some(closed), ..self }
-    }
-
-    /// Runs `serve` until the connection has to make room, even if the browser reads nothing.
-    pub(crate) async fn serve<F: Future>(self, serve: impl FnOnce(TlsStream<TcpStream>) -> F) {
-        let Some(closed) = self.closed else { return };
-        tokio::select! {
-            _ = serve(*self.stream) => {}
-            _ = closed => {}
-        }
+    pub(super) fn until(self, slot: Slot) -> Self {
+        Self { connection: self.connection.until(slot), ..self }
     }
 }

@@ -8,6 +8,8 @@ mod browsers;
 mod certificate;
 #[cfg(not(madsim))]
 mod connection;
+#[cfg(not(madsim))]
+mod http2_memory;
 mod invite;
 pub mod key_pair;
 mod link;
@@ -18,6 +20,8 @@ mod login;
 pub(crate) mod packet_stream;
 #[cfg(not(madsim))]
 pub mod relay;
+#[cfg(not(madsim))]
+mod slots;
 #[cfg(not(madsim))]
 mod tls;
 mod transport;

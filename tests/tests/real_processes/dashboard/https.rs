@@ -65,7 +65,13 @@ impl Visitor {
         }
     }
 
-    pub(super) fn connect(&self) -> io::Result<Stream> {
+    /// A visitor that asks for HTTP/2. Only [`connect`](Self::connect) works with it.
+    pub(crate) fn with_http2(mut self) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols = vec![b"h2".into()];
+        self
+    }
+
+    pub(crate) fn connect(&self) -> io::Result<Stream> {
         let mut socket = TcpStream::connect(self.address)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_nodelay(true)?;

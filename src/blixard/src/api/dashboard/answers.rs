@@ -85,10 +85,10 @@ impl Browser {
             status(&RequestError::Overloaded { what, max: MEMORY_MAX as u64 })
         })?;
         let (unsent, sent) = oneshot::channel();
-        let hang_up = Arc::clone(&self.hang_up);
+        let origin = self.origin.clone();
         tokio::spawn(async move {
             if timeout(RECEIVE_MAX, sent).await.is_err() {
-                hang_up.notify_one();
+                origin.hang_up();
             }
         });
         Ok(Bytes::from_owner(Counted { text: text.into(), _memory: memory, _unsent: unsent }))

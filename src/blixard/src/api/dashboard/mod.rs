@@ -26,6 +26,7 @@ use blixard_node::request::Consistency;
 use blixard_proto::error::refusal;
 use blixard_proto::v1::{DashboardResponse, UserRole};
 use tokio::sync::{Mutex, Semaphore};
+use tonic::transport::server::Connected as _;
 use tonic::{Code, Status};
 
 use super::{Api, Services};
@@ -60,8 +61,9 @@ impl Services {
         let shared = Arc::clone(&self.0);
         tokio::spawn(async move {
             while let Some(visit) = queue.recv().await {
-                let browser = server::Browser::new(Arc::clone(&shared), Arc::clone(&dashboard));
-                tokio::spawn(visit.serve(|stream| browser.serve(stream)));
+                let (shared, dashboard) = (Arc::clone(&shared), Arc::clone(&dashboard));
+                let origin = visit.connection.connect_info();
+                tokio::spawn(server::Browser { shared, dashboard, origin }.serve(visit));
             }
         });
     }

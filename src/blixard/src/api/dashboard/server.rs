@@ -13,16 +13,14 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::net::TcpStream;
-use tokio::sync::Notify;
 use tokio::time::timeout;
-use tokio_rustls::TlsStream;
 use tonic::Status;
 
 use super::answers::{self, Answer};
 use super::calls::Call;
 use super::{Dashboard, login, page};
 use crate::api::Shared;
+use crate::net::{Origin, Visit};
 
 /// The largest head and the largest body of a request, in bytes.
 const HEAD_LEN_MAX: u32 = 16 << 10;
@@ -45,45 +43,34 @@ pub(super) const CALLS_MAX: usize = 512;
 pub(super) struct Browser {
     pub(super) shared: Arc<Shared>,
     pub(super) dashboard: Arc<Dashboard>,
-    pub(super) hang_up: Arc<Notify>,
+    pub(super) origin: Origin,
 }
 
 impl Browser {
-    pub(super) fn new(shared: Arc<Shared>, dashboard: Arc<Dashboard>) -> Self {
-        Self { shared, dashboard, hang_up: Arc::default() }
-    }
-
-    pub(super) async fn serve(self, stream: TlsStream<TcpStream>) {
-        let hang_up = Arc::clone(&self.hang_up);
+    pub(super) async fn serve(self, Visit { connection, is_http2 }: Visit) {
         let service = service_fn(move |request| self.clone().answer(request));
-        let served = async {
-            // With HTTP/1, browsers open six connections at most, and each console needs one.
-            if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
-                http2::Builder::new(TokioExecutor::new())
-                    .timer(TokioTimer::new())
-                    .keep_alive_interval(SEND_MAX)
-                    .keep_alive_timeout(SEND_MAX)
-                    .max_concurrent_streams(STREAMS_MAX)
-                    .max_header_list_size(HEAD_LEN_MAX)
-                    .max_send_buf_size(WINDOW_LEN as usize)
-                    .initial_stream_window_size(WINDOW_LEN)
-                    .initial_connection_window_size(WINDOW_LEN)
-                    .serve_connection(TokioIo::new(stream), service)
-                    .await
-            } else {
-                http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(SEND_MAX)
-                    .max_buf_size(HEAD_LEN_MAX as usize)
-                    .serve_connection(TokioIo::new(stream), service)
-                    .await
-            }
+        // With HTTP/1, browsers open six connections at most, and each console needs one. An error matters
+        // only to the browser.
+        let _ = if is_http2 {
+            http2::Builder::new(TokioExecutor::new())
+                .timer(TokioTimer::new())
+                .keep_alive_interval(SEND_MAX)
+                .keep_alive_timeout(SEND_MAX)
+                .max_concurrent_streams(STREAMS_MAX)
+                .max_header_list_size(HEAD_LEN_MAX)
+                .max_send_buf_size(WINDOW_LEN as usize)
+                .initial_stream_window_size(WINDOW_LEN)
+                .initial_connection_window_size(WINDOW_LEN)
+                .serve_connection(TokioIo::new(connection), service)
+                .await
+        } else {
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(SEND_MAX)
+                .max_buf_size(HEAD_LEN_MAX as usize)
+                .serve_connection(TokioIo::new(connection), service)
+                .await
         };
-        tokio::select! {
-            // An error matters only to the browser.
-            _ = served => {}
-            () = hang_up.notified() => {}
-        }
     }
 
     async fn answer(self, request: Request<Incoming>) -> Result<Answer, Infallible> {

@@ -1,7 +1,7 @@
 //! The budget for connections. Attackers write the frames of HTTP/2 by hand, and read nothing. Honest
 //! clients must not notice the budget.
 
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read as _, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -39,6 +39,11 @@ fn call(stream: u32, method: &str, headers: usize) -> Vec<u8> {
     frame(1, 4, stream, &head)
 }
 
+/// The priority of a stream that depends on `stream`. It is an error if that is the stream itself.
+fn dependency(stream: u32) -> Vec<u8> {
+    [&stream.to_be_bytes()[..], &[0]].concat()
+}
+
 /// Sends the same bytes through as many connections as a daemon accepts.
 async fn flood<S: Write>(frames: &[u8], connect: impl Fn(&Cluster) -> S) {
     let cluster = Cluster::one().await;
@@ -56,7 +61,12 @@ async fn flood<S: Write>(frames: &[u8], connect: impl Fn(&Cluster) -> S) {
 }
 
 fn calls_with_many_headers() -> Vec<u8> {
-    (0..128).flat_map(|number| call(2 * number + 1, "VmService/Create", 300)).collect()
+    // An invalid stream with a high number must not hide the calls after it.
+    let invalid = frame(1, 0x24, 1 << 30, &dependency(1 << 30));
+    invalid
+        .into_iter()
+        .chain((0..128).flat_map(|number| call(2 * number + 1, "VmService/Create", 300)))
+        .collect()
 }
 
 fn stranger(cluster: &Cluster) -> TcpStream {
@@ -77,6 +87,20 @@ async fn headers_of_local_users_use_a_budget() {
 #[tokio::test]
 async fn headers_of_browsers_use_a_budget() {
     flood(&calls_with_many_headers(), |cluster| Visitor::new(cluster).with_http2().connect().unwrap()).await;
+}
+
+/// The daemon keeps each invalid stream until it can send its reset.
+#[tokio::test]
+async fn invalid_streams_end_their_connection() {
+    let cluster = Cluster::one().await;
+    let mut stream = stranger(&cluster);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let invalid = (1..=1_000).flat_map(|number| frame(2, 0, 2 * number, &dependency(2 * number)));
+    stream.write_all(&preface().into_iter().chain(invalid).collect::<Vec<_>>()).unwrap();
+    let mut answers = Vec::new();
+    let _ = stream.read_to_end(&mut answers);
+    // A reset has 13 bytes.
+    assert!(answers.len() < 300 * 13, "the daemon sent {} bytes", answers.len());
 }
 
 #[tokio::test]

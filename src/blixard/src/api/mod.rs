@@ -273,6 +273,8 @@ fn server() -> tonic::transport::Server {
         .http2_keepalive_timeout(Some(std::time::Duration::from_secs(5)))
         // Many times what a client needs. The node limits how long each request waits.
         .max_concurrent_streams(STREAMS_MAX as u32)
+        // tonic turns off the default limit of hyper.
+        .http2_max_local_error_reset_streams(Some(crate::net::STREAM_ERRORS_MAX))
         .initial_stream_window_size(WINDOW_LEN)
         .initial_connection_window_size(WINDOW_LEN);
     server

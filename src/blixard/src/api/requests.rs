@@ -74,8 +74,7 @@ impl Drop for Received {
 /// Makes a request tell its connection when data was read. That data no longer counts there.
 pub(super) fn report_reads(request: Request<Body>) -> Request<Body> {
     let Some(origin) = request.extensions().get::<Origin>().cloned() else { return request };
-    let report =
-        move |frame: &Frame<Bytes>| frame.data_ref().iter().for_each(|data| origin.has_read(data.len()));
+    let report = move |frame: &Frame<Bytes>| frame.data_ref().iter().for_each(|_| origin.has_read());
     request.map(|body| Body::new(http_body_util::BodyExt::inspect_frame(body, report)))
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::transport::server::Connected;
 
-use super::http2_memory::{self, Http2Memory};
+use super::http2_memory::Http2Memory;
 use super::slots::Slot;
 use crate::metrics::OpenConnection;
 
@@ -36,7 +36,7 @@ pub struct Origin {
     ended: Arc<Notify>,
     streams: Arc<Semaphore>,
     has_joined: Arc<AtomicBool>,
-    /// The memory of the data that calls have read, and that the connection still counts.
+    /// The number of frames that calls have read, and that the connection still counts.
     freed: Arc<AtomicUsize>,
 }
 
@@ -55,9 +55,9 @@ impl Origin {
         self.has_joined.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that a call has read a frame with `len` bytes of data.
-    pub(crate) fn has_read(&self, len: usize) {
-        self.freed.fetch_add(http2_memory::of_data(len), Ordering::Relaxed);
+    /// Notes that a call has read a frame with data.
+    pub(crate) fn has_read(&self) {
+        self.freed.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ends the connection with all its requests.

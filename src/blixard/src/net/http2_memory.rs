@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-/// The memory of a connection without calls.
+/// The memory of a connection without calls. Unsent records of TLS can add up to 64 KiB.
 pub(super) const CONNECTION_LEN: usize = 32 << 10;
 
 /// The memory of a call without its headers and data.
@@ -18,23 +18,31 @@ const HEADER_BYTE_LEN: usize = 64;
 /// The largest memory of a call's headers. The library refuses more than 16 KiB of them.
 const HEADERS_LEN_MAX: usize = 64 << 10;
 
-/// The memory of a frame with data, without that data.
+/// The memory of an unread frame, without its data.
 const FRAME_LEN: usize = 512;
+
+/// The size of a buffer for received bytes. An unread frame keeps all of its buffer.
+const BUFFER_LEN: usize = 16 << 10;
+
+/// The memory of a stream that was reset. It stays for as long as the client does not read.
+const RESET_LEN: usize = 1 << 10;
+
+/// The number of streams that a server may reset for errors of the client. It then ends the connection.
+pub(crate) const STREAM_ERRORS_MAX: usize = 256;
 
 /// The first bytes of a client.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// The length of the head of a frame.
+const HEAD_LEN: usize = 9;
+
 /// The kinds of frames and the flag that matter here. RFC 9113 has all of them.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const PRIORITY: u8 = 2;
 const RST_STREAM: u8 = 3;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
-
-/// The memory of a frame with `len` bytes of data, until its call reads it.
-pub(super) fn of_data(len: usize) -> usize {
-    FRAME_LEN + len
-}
 
 /// The estimate for one connection.
 #[derive(Debug)]
@@ -76,62 +84,84 @@ impl Http2Memory {
         }
     }
 
-    /// Notes that calls have read frames that had so much memory.
-    pub(super) fn free(&mut self, memory: usize) {
-        self.calls.unread = self.calls.unread.saturating_sub(memory);
+    /// Notes that calls have read so many frames with data.
+    pub(super) fn free(&mut self, frames: usize) {
+        self.calls.limit_unread(self.calls.unread.saturating_sub(frames));
     }
 }
 
-/// The open calls of a connection. All sizes are memory.
+/// The calls of a connection.
 #[derive(Debug, Default)]
 struct Calls {
     open: BTreeMap<u32, Call>,
-    newest: u32,
     /// The sums over the open calls.
     total: Call,
+    /// The number of unread frames with data.
     unread: usize,
+    /// The bytes of all frames since that number was 0.
+    buffered: usize,
+    /// The number of frames that the server may have answered with a reset.
+    errors: usize,
+    /// The number of calls that the client has reset.
+    resets: usize,
 }
 
 #[derive(Debug, Default)]
 struct Call {
+    /// The memory of the headers.
     headers: usize,
-    /// All data so far, even if it was read.
-    data: usize,
+    /// The number of frames with data, even if they were read.
+    frames: usize,
 }
 
 impl Calls {
     fn memory(&self) -> usize {
-        self.open.len() * CALL_LEN + self.total.headers + self.unread
+        let data = self.unread * FRAME_LEN + self.buffered.min(self.unread * BUFFER_LEN);
+        let resets = (self.errors.min(STREAM_ERRORS_MAX) + self.resets) * RESET_LEN;
+        self.open.len() * CALL_LEN + self.total.headers + data + resets
     }
 
     fn receive(&mut self, head: &Head) {
-        if head.kind == HEADERS && head.stream > self.newest {
-            self.newest = head.stream;
-            self.open.insert(head.stream, Call::default());
+        // Any stream counts, because the server decides which ones are valid. It resets the others.
+        if head.kind == HEADERS {
+            self.open.entry(head.stream).or_default();
         }
-        let Some(call) = self.open.get_mut(&head.stream) else { return };
-        match head.kind {
-            HEADERS | CONTINUATION => {
+        match (head.kind, self.open.get_mut(&head.stream)) {
+            (HEADERS | CONTINUATION, Some(call)) => {
                 let more = (head.len * HEADER_BYTE_LEN).min(HEADERS_LEN_MAX - call.headers);
                 call.headers += more;
                 self.total.headers += more;
             }
-            DATA => {
-                for memory in [&mut call.data, &mut self.total.data, &mut self.unread] {
-                    *memory += of_data(head.len);
-                }
+            (DATA, Some(call)) => {
+                call.frames += 1;
+                self.total.frames += 1;
+                self.unread += 1;
             }
-            RST_STREAM => self.end(head.stream),
+            (RST_STREAM, Some(_)) => {
+                self.resets += 1;
+                self.end(head.stream);
+            }
+            (DATA | PRIORITY, _) => self.errors += 1,
             _ => {}
+        }
+        if self.unread > 0 {
+            self.buffered += HEAD_LEN + head.len;
         }
     }
 
     fn end(&mut self, stream: u32) {
         let Some(call) = self.open.remove(&stream) else { return };
         self.total.headers -= call.headers;
-        self.total.data -= call.data;
-        // The server drops the data that the call has not read.
-        self.unread = self.unread.min(self.total.data);
+        self.total.frames -= call.frames;
+        // The server drops the frames that the call has not read.
+        self.limit_unread(self.total.frames);
+    }
+
+    fn limit_unread(&mut self, max: usize) {
+        self.unread = self.unread.min(max);
+        if self.unread == 0 {
+            self.buffered = 0;
+        }
     }
 }
 
@@ -148,7 +178,7 @@ struct Head {
 struct Frames {
     /// The rest of the last frame.
     left: usize,
-    head: [u8; 9],
+    head: [u8; HEAD_LEN],
     filled: usize,
 }
 
@@ -157,10 +187,10 @@ impl Frames {
     fn next(&mut self, bytes: &mut &[u8]) -> Option<Head> {
         let mut take = |max: usize| bytes.split_off(..max.min(bytes.len())).unwrap_or_default();
         self.left -= take(self.left).len();
-        let part = take(self.head.len() - self.filled);
+        let part = take(HEAD_LEN - self.filled);
         self.head[self.filled..][..part.len()].copy_from_slice(part);
         self.filled += part.len();
-        if self.filled < self.head.len() {
+        if self.filled < HEAD_LEN {
             return None;
         }
         let [high, middle, low, kind, flags, stream @ ..] = self.head;
@@ -195,10 +225,10 @@ mod tests {
             frame(PING, 0, 0, 8),
             frame(HEADERS, 0, 3, 10_000),
             frame(DATA, 0, 1 << 31 | 3, 1),
-            frame(DATA, END_STREAM, 1, 70_000),
+            frame(DATA, END_STREAM, 1, 10_000),
         ];
         let bytes = [PREFACE, &frames.concat()].concat();
-        let calls = 2 * CALL_LEN + 15 * HEADER_BYTE_LEN + HEADERS_LEN_MAX + 2 * FRAME_LEN + 70_001;
+        let calls = 2 * CALL_LEN + 15 * HEADER_BYTE_LEN + HEADERS_LEN_MAX + 2 * FRAME_LEN + 10_019;
         for step in [1, 7, 9, 100, bytes.len()] {
             let mut memory = Http2Memory::new();
             let peak = bytes.chunks(step).map(|part| memory.receive(part)).max();
@@ -213,23 +243,38 @@ mod tests {
             memory.send(&[frame(HEADERS, 0, 1, 5), frame(DATA, 0, 1, 5), frame(PING, 1, 0, 8)].concat());
             assert_eq!(memory.receive(&[]), len);
             memory.send(&frame(kind, flags, 1, 4));
-            let late = [frame(DATA, 0, 1, 100), frame(HEADERS, END_STREAM, 1, 5)].concat();
-            assert_eq!(memory.receive(&late), CONNECTION_LEN);
+            assert_eq!(memory.receive(&[]), CONNECTION_LEN);
         }
     }
 
     #[test]
-    fn call_that_its_client_resets_counts_until_then() {
+    fn call_that_its_client_resets_keeps_a_little_for_good() {
         let (mut memory, len) = with_a_call();
-        let frames = [frame(DATA, 0, 1, 5), frame(RST_STREAM, 0, 1, 4)].concat();
-        assert_eq!((memory.receive(&frames), memory.receive(&[])), (len + of_data(5), CONNECTION_LEN));
+        let resets = frame(RST_STREAM, 0, 1, 4).repeat(2);
+        assert_eq!((memory.receive(&resets), memory.receive(&[])), (len, CONNECTION_LEN + RESET_LEN));
+    }
+
+    #[test]
+    fn frames_that_may_be_errors_count_up_to_the_limit_of_the_server() {
+        for kind in [DATA, PRIORITY] {
+            let mut memory = Http2Memory::new();
+            let len = memory.receive(&[PREFACE, &frame(kind, 0, 2, 5).repeat(1_000)].concat());
+            assert_eq!(len, CONNECTION_LEN + STREAM_ERRORS_MAX * RESET_LEN);
+        }
+    }
+
+    #[test]
+    fn unread_frame_counts_with_the_other_bytes_of_its_buffer() {
+        let (mut memory, _) = with_a_call();
+        let len = memory.receive(&frame(PING, 0, 0, 8).repeat(10_000));
+        assert_eq!(len, CONNECTION_LEN + CALL_LEN + FRAME_LEN + BUFFER_LEN);
     }
 
     #[test]
     fn long_call_that_reads_its_data_does_not_grow() {
         let (mut memory, len) = with_a_call();
         for _ in 0..10_000 {
-            memory.free(of_data(100));
+            memory.free(1);
             assert_eq!(memory.receive(&frame(DATA, 0, 1, 100)), len);
         }
     }

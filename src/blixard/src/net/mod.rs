@@ -50,6 +50,8 @@ pub use browsers::{Visit, Visits};
 pub use certificate::Certificate;
 #[cfg(not(madsim))]
 pub use connection::{Caller, Connection, Origin};
+#[cfg(not(madsim))]
+pub(crate) use http2_memory::STREAM_ERRORS_MAX;
 pub use invite::Invite;
 pub use key_pair::{KeyPair, Secret};
 #[cfg(not(madsim))]

@@ -112,8 +112,8 @@ impl Table {
 }
 
 impl Slot {
-    /// Ready when the connection may receive more. Otherwise, new connections could take the memory of
-    /// closing ones before it is free.
+    /// Ready when the connection may receive more. Otherwise, all connections could grow before the first
+    /// one has closed. The calls of a closed connection still end a moment later.
     pub(super) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
         let mut table = self.slots.lock();
         if table.has_room() {

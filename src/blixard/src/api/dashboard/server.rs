@@ -20,7 +20,7 @@ use super::answers::{self, Answer};
 use super::calls::Call;
 use super::{Dashboard, login, page};
 use crate::api::Shared;
-use crate::net::{Origin, Visit};
+use crate::net::{Origin, STREAM_ERRORS_MAX, Visit};
 
 /// The largest head and the largest body of a request, in bytes.
 const HEAD_LEN_MAX: u32 = 16 << 10;
@@ -57,6 +57,7 @@ impl Browser {
                 .keep_alive_interval(SEND_MAX)
                 .keep_alive_timeout(SEND_MAX)
                 .max_concurrent_streams(STREAMS_MAX)
+                .max_local_error_reset_streams(STREAM_ERRORS_MAX)
                 .max_header_list_size(HEAD_LEN_MAX)
                 .max_send_buf_size(WINDOW_LEN as usize)
                 .initial_stream_window_size(WINDOW_LEN)

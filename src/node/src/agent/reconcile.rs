@@ -294,7 +294,7 @@ impl Agent {
         match op {
             Op::List => match result {
                 Ok(Done::Listed(views)) => self.take_list(id, views, ctx),
-                _ => self.list_at = ctx.now.boot + RETRY_AFTER,
+                _ => self.list_at = self.list_at.min(ctx.now.boot + RETRY_AFTER),
             },
             Op::Prepare(run) => self.prepared(id, run, result, ctx),
             Op::Start(run) => self.started(id, run, result, ctx),

@@ -357,6 +357,15 @@ fn failed_list_is_repeated_after_a_second() {
     assert_eq!(agent.lists[count].0, failed + SECOND);
 }
 
+#[test]
+fn failure_of_an_older_list_does_not_delay_the_next_one() {
+    let mut agent = TestAgent::open();
+    agent.run(millis(1_500));
+    agent.complete_op(agent.lists[0].1, uncertain());
+    agent.run(secs(2));
+    assert_eq!(agent.lists[2].0, agent.lists[1].0 + SECOND);
+}
+
 /// An answer that takes longer than the interval still counts, but the host remembers a bounded
 /// number of lists.
 #[test]

@@ -28,7 +28,7 @@ impl Play<'_> {
             rules(&[(now > due.max(since) + takes, verdict)])?;
         }
         let every = if self.host.listed.is_some() && !self.host.must_watch { LIST_EVERY } else { secs(1) };
-        rules(&[(now > self.host.list_time + every + secs(1), "does not ask its hypervisor for a list")])
+        rules(&[(now > self.host.list_time + every + AT_ONCE, "does not ask its hypervisor for a list")])
     }
 
     pub(super) fn note_duties(&mut self) {

@@ -61,7 +61,7 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<u8, String> {
     };
     let (_, scenario, _) = args.overrides.named(name, seed)?;
     if args.rehearsal {
-        let transcript = failed_rehearsal(seed, scenario.run.rehearsals);
+        let transcript = failed_rehearsal(seed, &scenario.run);
         print::text(transcript.as_deref().unwrap_or("nothing to explain: no rehearsal fails\n"));
         return Ok(if transcript.is_some() { output::exit_code(Outcome::Safety) } else { exit::HELD });
     }

@@ -154,7 +154,7 @@ impl Simulation<'_, Cluster> {
     /// The end of a run without a violation so far.
     fn conclude(&mut self, core: &[usize]) -> Ending {
         self.close_histories();
-        self.fail_at_end(rehearsals::run(self.seed, self.scenario.run.rehearsals));
+        self.fail_at_end(rehearsals::run(self.seed, &self.scenario.run));
         let now = self.true_time();
         let hosts = core.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let nodes = replicas(hosts.map(|process| process.node()).collect());

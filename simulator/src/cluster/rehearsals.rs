@@ -2,24 +2,29 @@
 
 use blixard_node::rng::Rng;
 
-use crate::checkers::rehearsals::{Rehearsal, all, transcript};
+use crate::checkers::rehearsals::{all, rehearse, transcript};
 use crate::engine::{panics, streams};
+use crate::scenario::Run;
 use crate::trace::violation::Finding;
 
 /// Runs the rehearsals of a seed.
-pub(super) fn run(seed: u64, count: u64) -> Result<(), Finding> {
+pub(super) fn run(seed: u64, run: &Run) -> Result<(), Finding> {
     let rng = &mut Rng::new(seed, streams::REHEARSALS);
-    all(count).try_for_each(|rehearse| rehearse(rng))
+    all(run.rehearsals, run.rehearsal_kind).try_for_each(|kind| rehearse(kind, rng))
 }
 
-/// The transcript of the first rehearsal that fails, among `count` of a seed. Its last line is the violation.
+/// The transcript of the first rehearsal of a seed that fails. Its last line is the violation.
 #[must_use]
-pub fn failed_rehearsal(seed: u64, count: u64) -> Option<String> {
+pub fn failed_rehearsal(seed: u64, run: &Run) -> Option<String> {
     let rng = &mut Rng::new(seed, streams::REHEARSALS);
-    all(count).find_map(|rehearse| transcript_of_failure(rehearse, rng))
+    all(run.rehearsals, run.rehearsal_kind)
+        .find_map(|kind| transcript_of_failure(|rng| rehearse(kind, rng), rng))
 }
 
-fn transcript_of_failure(rehearse: Rehearsal, rng: &mut Rng) -> Option<String> {
+fn transcript_of_failure(
+    rehearse: impl Fn(&mut Rng) -> Result<(), Finding>,
+    rng: &mut Rng,
+) -> Option<String> {
     let mut again = rng.clone();
     let failure = match panics::caught(|| rehearse(rng)) {
         Ok(result) => result.err()?.message,
@@ -32,10 +37,11 @@ fn transcript_of_failure(rehearse: Rehearsal, rng: &mut Rng) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenario::RehearsalKind;
 
     #[test]
     fn transcript_has_the_lines_before_a_panic() {
-        let rehearse: Rehearsal = |_| {
+        let rehearse = |_: &mut Rng| {
             transcript::note(format_args!("a step"));
             panic!("the end")
         };
@@ -49,10 +55,20 @@ mod tests {
     #[test]
     fn transcript_does_not_change_a_rehearsal() {
         let (mut plain, mut noted) = (Rng::new(1, 0), Rng::new(1, 0));
-        for rehearse in all(8) {
-            assert_eq!(transcript_of_failure(rehearse, &mut plain), None);
-            transcript::of(|| assert!(rehearse(&mut noted).is_ok()));
+        for kind in all(8, RehearsalKind::Any) {
+            assert_eq!(transcript_of_failure(|rng| rehearse(kind, rng), &mut plain), None);
+            transcript::of(|| assert!(rehearse(kind, &mut noted).is_ok()));
             assert_eq!(plain.u64(), noted.u64());
         }
+    }
+
+    #[test]
+    fn scenario_chooses_the_kind_of_its_rehearsals() {
+        let has_turns = |rehearsal_kind| {
+            let settings = Run { rehearsals: 8, rehearsal_kind, ..Run::default() };
+            transcript::of(|| assert!(run(1, &settings).is_ok())).contains("  gets ")
+        };
+        assert!(has_turns(RehearsalKind::Agent));
+        assert!(!has_turns(RehearsalKind::Keys), "the keyring is rehearsed without a node");
     }
 }

@@ -28,8 +28,8 @@ pub use page::reference;
 pub use rare_events::{Buggify, RareEvent};
 pub use secrets::secrets_of;
 pub use sections::{
-    Clock, Cluster, Disk, Expect, Hypervisor, Network, Outcome, Process, Run, Storage, Swarm, Symptom,
-    Workload,
+    Clock, Cluster, Disk, Expect, Hypervisor, Network, Outcome, Process, RehearsalKind, Run, Storage, Swarm,
+    Symptom, Workload,
 };
 pub use setting::Setting;
 pub(crate) use value::words;

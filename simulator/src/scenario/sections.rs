@@ -30,6 +30,34 @@ words! {
 }
 
 words! {
+    /// The kind of a rehearsal.
+    pub enum RehearsalKind {
+        /// A mix of all kinds.
+        Any = "any",
+        /// A worker with its VMs.
+        Agent = "agent",
+        /// A host that joins and leaves.
+        Member = "member",
+        /// A few voters on a scripted network.
+        Voters = "voters",
+        /// A voter with scripted leaders.
+        Follower = "follower",
+        /// Nodes that get damaged messages.
+        Damage = "damage",
+        /// The store on a failing disk.
+        Store = "store",
+        /// The state and the scheduler.
+        State = "state",
+        /// A leader with its callers.
+        Requests = "requests",
+        /// The keyring.
+        Keys = "keys",
+        /// The address book.
+        Addresses = "addresses",
+    }
+}
+
+words! {
     /// The result of a run.
     pub enum Outcome {
         /// No violation.
@@ -193,6 +221,8 @@ settings! {
         downtime_max: Duration = Duration::ZERO,
         /// The number of rehearsals at the end of a run that has recovered. Each takes a few milliseconds.
         rehearsals: u64 [..=10_000] = 0 => 8,
+        /// The kind of the rehearsals. A sweep of a single kind tests a change of that part sooner.
+        rehearsal_kind: RehearsalKind = RehearsalKind::Any,
     }
 }
 

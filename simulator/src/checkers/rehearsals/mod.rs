@@ -34,6 +34,7 @@ use blixard_node::stored::{AgentRecord, HardState, Identity, Membership, Snapsho
 use blixard_node::time::{Duration, Now, Time, WallMs};
 
 use super::Finding;
+use crate::scenario::RehearsalKind as Kind;
 use crate::trace::violation::IN_A_REHEARSAL;
 use transcript::run_turn;
 
@@ -55,39 +56,48 @@ impl Story {
     }
 }
 
-pub(crate) type Rehearsal = fn(&mut Rng) -> Result<(), Finding>;
-
 /// A violation shows so many of the last steps.
 const STEPS_SHOWN: usize = 6;
 
 /// A rehearsal of a follower is added for so many others.
 const PER_FOLLOWER: u64 = 8;
 
-/// `count` random rehearsals, and then those of followers.
+/// The rehearsals that a scenario asks for. A mix ends with those of followers.
 ///
 /// A new kind comes last. Otherwise the seeds in `tests/regressions` would get other steps, and check nothing.
-pub(crate) fn all(count: u64) -> impl Iterator<Item = Rehearsal> {
-    let followers = repeat_n(run_follower as Rehearsal, (count / PER_FOLLOWER) as usize);
-    repeat_n(run_any as Rehearsal, count as usize).chain(followers)
+pub(crate) fn all(count: u64, kind: Kind) -> impl Iterator<Item = Kind> {
+    let followers = if kind == Kind::Any { count / PER_FOLLOWER } else { 0 };
+    repeat_n(kind, count as usize).chain(repeat_n(Kind::Follower, followers as usize))
 }
 
-fn run_follower(rng: &mut Rng) -> Result<(), Finding> {
-    let story = &mut Story::default();
-    follower::rehearse(rng, story).map_err(|what| Finding::new("persistence", words(what, story)))
+fn draw_kind(rng: &mut Rng) -> Kind {
+    match rng.between(1, 40) {
+        1 => Kind::Keys,
+        2 => Kind::Addresses,
+        3..6 => Kind::Damage,
+        6..10 => Kind::Store,
+        10..15 => Kind::Member,
+        15..23 => Kind::Agent,
+        23..32 => Kind::Voters,
+        32..37 => Kind::State,
+        _ => Kind::Requests,
+    }
 }
 
-fn run_any(rng: &mut Rng) -> Result<(), Finding> {
+pub(crate) fn rehearse(kind: Kind, rng: &mut Rng) -> Result<(), Finding> {
     let story = &mut Story::default();
-    let (property, verdict) = match rng.between(1, 40) {
-        1 => ("secrets", keys::rehearse(rng)),
-        2 => ("addresses", addresses::rehearse(rng)),
-        3..6 => ("valid-messages", damage::rehearse(rng, story)),
-        6..10 => ("persistence", store::rehearse(rng, story)),
-        10..15 => ("membership", member::rehearse(rng, story)),
-        15..23 => ("policies", agent::rehearse(rng, story)),
-        23..32 => ("decisions", voters::rehearse(rng, story)),
-        32..37 => return super::trials::rehearse(rng),
-        _ => {
+    let (property, verdict) = match kind {
+        Kind::Any => return rehearse(draw_kind(rng), rng),
+        Kind::Keys => ("secrets", keys::rehearse(rng)),
+        Kind::Addresses => ("addresses", addresses::rehearse(rng)),
+        Kind::Damage => ("valid-messages", damage::rehearse(rng, story)),
+        Kind::Store => ("persistence", store::rehearse(rng, story)),
+        Kind::Follower => ("persistence", follower::rehearse(rng, story)),
+        Kind::Member => ("membership", member::rehearse(rng, story)),
+        Kind::Agent => ("policies", agent::rehearse(rng, story)),
+        Kind::Voters => ("decisions", voters::rehearse(rng, story)),
+        Kind::State => return super::trials::rehearse(rng),
+        Kind::Requests => {
             return requests::rehearse(rng, story)
                 .map_err(|what| Finding::new("requests", words(&what, story)));
         }

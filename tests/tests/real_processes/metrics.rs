@@ -57,6 +57,23 @@ fn until(cluster: &Cluster, metric: &str, wanted: f64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn metrics_count_connections_that_are_closed_to_make_room() {
+    let cluster = with_metrics().await;
+    let evicted = || {
+        let response = get(&address(&cluster, 1), "/metrics", TOKEN).unwrap();
+        value(&response, "blixard_connections_evicted_total").unwrap()
+    };
+    assert!(evicted() < 1.0, "connections that end by themselves do not count");
+    // A daemon keeps 256 of them.
+    let _strangers: Vec<_> = (0..300).map(|_| TcpStream::connect(cluster.address(1)).unwrap()).collect();
+    let began = Instant::now();
+    while evicted() < 44.0 {
+        assert!(began.elapsed() < TIMEOUT, "only {} connections were counted", evicted());
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn metrics_show_a_lost_host_to_callers_with_the_token() {
     let mut cluster = with_metrics().await;
     cluster.run_vms(2).await;

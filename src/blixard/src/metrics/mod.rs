@@ -43,6 +43,7 @@ pub struct Metrics {
     requests: Family<Labels<2>, Histogram, fn() -> Histogram>,
     errors: Family<Labels<1>, Counter>,
     connections: Family<Labels<1>, Gauge>,
+    connections_evicted: Counter,
     elections_won: Counter,
     hosts_lost: Counter,
     leases_expired: Counter,
@@ -58,6 +59,7 @@ impl Default for Metrics {
             requests: Family::new_with_constructor(seconds),
             errors: Family::default(),
             connections: Family::default(),
+            connections_evicted: Counter::default(),
             elections_won: Counter::default(),
             hosts_lost: Counter::default(),
             leases_expired: Counter::default(),
@@ -96,6 +98,8 @@ impl Metrics {
         counter("leases_expired", "Leases of this host that ended, with all its VMs", &self.leases_expired);
         let help = "Messages that no correct member sends; they had no effect";
         counter("invalid_messages", help, &self.invalid_messages);
+        let help = "Connections that were closed because there were too many, or their memory was full";
+        counter("connections_evicted", help, &self.connections_evicted);
         let help = "Failed requests to this node, by the code of the error";
         registry.register("request_errors", help, self.errors.clone());
         let help = "Time until this node had answered a request";
@@ -148,6 +152,11 @@ impl Metrics {
         let open = self.connections.get_or_create_owned(&[("caller", caller)]);
         open.inc();
         OpenConnection(open)
+    }
+
+    /// Counts a connection that is closed to make room for others.
+    pub fn evicted(&self) {
+        self.connections_evicted.inc();
     }
 
     /// Begins to time a request.

@@ -48,7 +48,7 @@ pub(super) fn connections(
 }
 
 async fn accept_local(listener: UnixListener, tls: Tls, peers: Peers, accepted: Accepted) {
-    let users = Slots::default();
+    let users = Slots::new(peers.metrics().clone());
     while let Some((stream, uid, role)) = next(|| LocalSocket::accept(&listener), &accepted).await {
         let mut slot = users.add(uid);
         let (tls, peers, accepted) = (tls.clone(), peers.clone(), accepted.clone());
@@ -80,7 +80,7 @@ async fn accept_from_network(
     runs: Option<StateDir>,
     accepted: Accepted,
 ) {
-    let strangers = Slots::default();
+    let strangers = Slots::new(peers.metrics().clone());
     while let Some((stream, from)) = next(|| listener.accept(), &accepted).await {
         let slot = strangers.add(0);
         let (tls, peers, accepted) = (tls.clone(), peers.clone(), accepted.clone());

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::sync::oneshot;
 
 use super::http2_memory::CONNECTION_LEN;
+use crate::metrics::Metrics;
 
 /// The number of connections of each user. All callers from the network count as one user.
 const USER_MAX: usize = 256;
@@ -35,6 +36,7 @@ struct Table {
     closing: BTreeMap<u64, usize>,
     /// The connections that wait for that memory.
     waiting: BTreeMap<u64, Waker>,
+    metrics: Metrics,
 }
 
 #[derive(Debug)]
@@ -55,12 +57,16 @@ pub(super) struct Slot {
 }
 
 impl Slots {
+    pub(super) fn new(metrics: Metrics) -> Self {
+        Self(Arc::new(Mutex::new(Table { metrics, ..Table::default() })))
+    }
+
     /// Adds a connection. If its user has too many, the oldest one closes.
     pub(super) fn add(&self, uid: u32) -> Slot {
         let (open, closed) = oneshot::channel();
         let mut table = self.lock();
         let oldest = table.of(uid).rev().nth(USER_MAX - 1).map(|(number, _)| number);
-        oldest.into_iter().for_each(|oldest| table.close(oldest));
+        oldest.into_iter().for_each(|oldest| table.evict(oldest));
         table.count += 1;
         let number = table.count;
         table.open.insert(number, Entry { uid, bytes: 0, _open: open });
@@ -88,7 +94,7 @@ impl Table {
             && let Some(largest) = self.largest()
         {
             tracing::debug!("closed a connection: the memory for connections is full");
-            self.close(largest);
+            self.evict(largest);
         }
     }
 
@@ -98,6 +104,11 @@ impl Table {
         self.open.values().for_each(|entry| *users.entry(entry.uid).or_default() += entry.bytes);
         let (uid, _) = users.into_iter().max_by_key(|&(_, bytes)| bytes)?;
         self.of(uid).min_by_key(|&(_, bytes)| Reverse(bytes)).map(|(number, _)| number)
+    }
+
+    fn evict(&mut self, number: u64) {
+        self.metrics.evicted();
+        self.close(number);
     }
 
     fn close(&mut self, number: u64) {

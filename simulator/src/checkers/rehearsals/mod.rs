@@ -14,8 +14,6 @@ mod store;
 pub(crate) mod transcript;
 mod voters;
 
-use std::iter::repeat_n;
-
 use blixard_node::Node;
 use blixard_node::codec::encode_state;
 use blixard_node::command::HostSpec;
@@ -34,7 +32,6 @@ use blixard_node::stored::{AgentRecord, HardState, Identity, Membership, Snapsho
 use blixard_node::time::{Duration, Now, Time, WallMs};
 
 use super::Finding;
-use crate::scenario::RehearsalKind as Kind;
 use crate::trace::violation::IN_A_REHEARSAL;
 use transcript::run_turn;
 
@@ -59,50 +56,39 @@ impl Story {
 /// A violation shows so many of the last steps.
 const STEPS_SHOWN: usize = 6;
 
-/// A rehearsal of a follower is added for so many others.
-const PER_FOLLOWER: u64 = 8;
+pub(crate) type Rehearsal = fn(&mut Rng) -> Result<(), Finding>;
 
-/// The rehearsals that a scenario asks for. A mix ends with those of followers.
-///
-/// A new kind comes last. Otherwise the seeds in `tests/regressions` would get other steps, and check nothing.
-pub(crate) fn all(count: u64, kind: Kind) -> impl Iterator<Item = Kind> {
-    let followers = if kind == Kind::Any { count / PER_FOLLOWER } else { 0 };
-    repeat_n(kind, count as usize).chain(repeat_n(Kind::Follower, followers as usize))
-}
+pub(crate) const KEYS: Rehearsal = |rng| checked("secrets", |_| keys::rehearse(rng));
+pub(crate) const ADDRESSES: Rehearsal = |rng| checked("addresses", |_| addresses::rehearse(rng));
+pub(crate) const DAMAGE: Rehearsal = |rng| checked("valid-messages", |story| damage::rehearse(rng, story));
+pub(crate) const STORE: Rehearsal = |rng| checked("persistence", |story| store::rehearse(rng, story));
+pub(crate) const FOLLOWER: Rehearsal = |rng| checked("persistence", |story| follower::rehearse(rng, story));
+pub(crate) const MEMBER: Rehearsal = |rng| checked("membership", |story| member::rehearse(rng, story));
+pub(crate) const AGENT: Rehearsal = |rng| checked("policies", |story| agent::rehearse(rng, story));
+pub(crate) const VOTERS: Rehearsal = |rng| checked("decisions", |story| voters::rehearse(rng, story));
+pub(crate) const REQUESTS: Rehearsal = |rng| checked("requests", |story| requests::rehearse(rng, story));
+pub(crate) const STATE: Rehearsal = super::trials::rehearse;
 
-fn draw_kind(rng: &mut Rng) -> Kind {
-    match rng.between(1, 40) {
-        1 => Kind::Keys,
-        2 => Kind::Addresses,
-        3..6 => Kind::Damage,
-        6..10 => Kind::Store,
-        10..15 => Kind::Member,
-        15..23 => Kind::Agent,
-        23..32 => Kind::Voters,
-        32..37 => Kind::State,
-        _ => Kind::Requests,
-    }
-}
+/// A random kind. With other shares, the seeds in `tests/regressions` would get other steps, and check nothing.
+pub(crate) const ANY: Rehearsal = |rng| match rng.between(1, 40) {
+    1 => KEYS(rng),
+    2 => ADDRESSES(rng),
+    3..6 => DAMAGE(rng),
+    6..10 => STORE(rng),
+    10..15 => MEMBER(rng),
+    15..23 => AGENT(rng),
+    23..32 => VOTERS(rng),
+    32..37 => STATE(rng),
+    _ => REQUESTS(rng),
+};
 
-pub(crate) fn rehearse(kind: Kind, rng: &mut Rng) -> Result<(), Finding> {
+/// Runs a rehearsal whose verdict is about this property.
+fn checked<V: AsRef<str>>(
+    property: &'static str,
+    rehearse: impl FnOnce(&mut Story) -> Result<(), V>,
+) -> Result<(), Finding> {
     let story = &mut Story::default();
-    let (property, verdict) = match kind {
-        Kind::Any => return rehearse(draw_kind(rng), rng),
-        Kind::Keys => ("secrets", keys::rehearse(rng)),
-        Kind::Addresses => ("addresses", addresses::rehearse(rng)),
-        Kind::Damage => ("valid-messages", damage::rehearse(rng, story)),
-        Kind::Store => ("persistence", store::rehearse(rng, story)),
-        Kind::Follower => ("persistence", follower::rehearse(rng, story)),
-        Kind::Member => ("membership", member::rehearse(rng, story)),
-        Kind::Agent => ("policies", agent::rehearse(rng, story)),
-        Kind::Voters => ("decisions", voters::rehearse(rng, story)),
-        Kind::State => return super::trials::rehearse(rng),
-        Kind::Requests => {
-            return requests::rehearse(rng, story)
-                .map_err(|what| Finding::new("requests", words(&what, story)));
-        }
-    };
-    verdict.map_err(|what| Finding::new(property, words(what, story)))
+    rehearse(story).map_err(|verdict| Finding::new(property, words(verdict.as_ref(), story)))
 }
 
 fn words(verdict: &str, Story(story): &Story) -> String {

@@ -68,7 +68,8 @@ if [ "$left" -gt 0 ] && [ "$(held)" -lt "$goal" ]; then
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     git archive HEAD tests/corpus tests/regressions | tar -x -C "$work"
-    built=$(scripts/fast_sim.sh)
+    # The build must not keep the lock if this script is killed.
+    built=$(exec scripts/fast_sim.sh {lock}<&-)
     cp "$built" "$work/blixard-sim"
     git diff --quiet "$commit" -- "${inputs[@]}" || fail "the sources changed during the build. Run this script again."
     while ((left-- > 0)) && [ "$(held)" -lt "$goal" ]; do

@@ -2,7 +2,7 @@
 //! permanent. The core must elect a leader, commit, converge to one state, and have every wanted VM
 //! running.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_node::Node;
 use blixard_node::ids::NodeId;
@@ -336,7 +336,7 @@ impl Simulation<'_, Cluster> {
                 // Its operator installs a newer version.
                 self.hosts[*number].own.level = Level::KEYS;
             }
-            if lacks_keys || self.knows_only_removed_members(*number) {
+            if lacks_keys || self.knows_no_voter(*number) {
                 // In the second case, its operator starts it again with an invite.
                 self.end_process(*number, End::Killed, Some(Loss::Process));
             }
@@ -344,14 +344,21 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    /// Whether a member was away while all members that it knows were removed. It accepts nothing from
-    /// newer ones, because it does not know their keys.
-    fn knows_only_removed_members(&self, number: usize) -> bool {
-        let Some(process) = &self.hosts[number].process else { return false };
-        let others = self.present().into_iter().filter(|other| *other != number);
-        let others: Vec<NodeId> = others.map(|other| self.hosts[other].node).collect();
-        let known = process.node().members();
-        self.key(number).is_some() && !known.iter().any(|member| others.contains(&member.node))
+    /// Whether a member knows no voter, not even through other members. That happens if hosts were away
+    /// while all others were replaced. They accept nothing from newer members, whose keys they do not know.
+    fn knows_no_voter(&self, number: usize) -> bool {
+        let (mut askers, mut known) = (vec![number], BTreeSet::new());
+        while let Some(asker) = askers.pop() {
+            let Some(process) = &self.hosts[asker].process else { return false };
+            let members = process.node().members();
+            let is_listed = |other: usize| members.iter().any(|member| member.node == self.hosts[other].node);
+            let others = self.present().into_iter().filter(|other| *other != asker && is_listed(*other));
+            askers.extend(others.filter(|other| known.insert(*other)));
+        }
+        let Members { voters, outgoing, .. } = &self.system.members;
+        let votes =
+            |host: &usize| voters.iter().chain(outgoing).any(|voter| *voter == self.hosts[*host].node);
+        self.key(number).is_some() && !known.iter().any(votes)
     }
 
     /// Whether a host went back to a version without keys, which a part of the core asks for already. The

@@ -166,8 +166,10 @@ impl Join {
             self.redirects = 0;
         }
         let me = ctx.id();
-        // Without a lease, the leader may be a guess. Only another member can confirm a refusal.
-        let leader = leader.filter(|_| (self.doubted || is_served) && self.refused_by.is_none());
+        // Without a lease, the leader may be a guess. It gets one try, or configured peers would never get theirs.
+        let is_first_try = self.doubted && self.asked.is_none();
+        // Only another member can confirm a refusal.
+        let leader = leader.filter(|_| (is_first_try || is_served) && self.refused_by.is_none());
         let leader = self.leader.take().or(leader).filter(|leader| *leader != me);
         let lists = [&self.members[..], known, &ctx.me.config.peers];
         let mut known: Vec<NodeId> = lists.into_iter().flatten().map(|member| member.node).collect();

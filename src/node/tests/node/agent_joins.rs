@@ -525,6 +525,27 @@ fn redirect_does_not_make_a_joining_node_skip_a_peer() {
     assert_eq!(agent.join_targets(), [1, 3, 2]);
 }
 
+/// Host 3 may have been removed, and still has its key.
+#[test]
+fn member_does_not_ask_a_host_that_only_its_first_redirect_has_named() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT).deliver(1, not_leader(None, &[1, 2, 3]));
+    agent.deliver(1, Body::Joined { members: members(&[1, 2]) }).run(INSTANT);
+    let before = agent.join_targets().len();
+    agent.deliver(1, refused(None)).run(secs(6));
+    let asked = &agent.join_targets()[before..];
+    assert!(asked.contains(&2) && !asked.contains(&3), "{asked:?}");
+}
+
+/// All members that it knows may have been replaced.
+#[test]
+fn member_asks_a_configured_peer_after_a_refusal_that_nobody_confirms() {
+    let disk = TestAgent::with_members(&[1, 2]).disk;
+    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[3]);
+    agent.run(INSTANT).deliver(2, refused(None)).run(secs(5));
+    assert!(agent.join_targets().contains(&3), "{:?}", agent.join_targets());
+}
+
 #[test]
 fn refusal_for_a_level_does_not_count_towards_a_removal() {
     for level in [Level::NEWEST, Level(9)] {

@@ -40,7 +40,7 @@ pub(super) struct Cluster {
     pub(super) leader: Option<NodeId>,
     pub(super) level: Level,
     pub(super) has_removed: bool,
-    /// The members that are not healthy.
+    /// The members that are not healthy, and removed ones that still answer.
     pub(super) odd: BTreeMap<NodeId, Manner>,
     /// The VMs of the host.
     pub(super) runs: Vec<Run>,
@@ -104,7 +104,7 @@ impl Cluster {
         let members = self.members.clone();
         let no_invite = is_join.then(|| Body::Refused { reason: NO_INVITE.into(), below: None });
         Some(match (self.odd.get(&node), body) {
-            _ if !has(&members, node) => return None,
+            (None, _) if !has(&members, node) => return None,
             (Some(Manner::Down), _) => return None,
             (Some(Manner::Faulty), _) => refusal(),
             (Some(Manner::Ignorant), _) => return no_invite,

@@ -105,6 +105,9 @@ impl<'a> Scene<'a> {
         if kind > 0 {
             disk.identity = Some(Identity { cluster: CLUSTER, node: WORKER, incarnation: Incarnation(2) });
             disk.agent.members = std::mem::take(&mut config.peers);
+        } else if rng.ratio(2, 3) {
+            // The host learns of the others from a redirect.
+            config.peers.truncate(1);
         }
         if kind == 2 {
             let snapshot = disk.snapshot.insert(cluster.snapshot());

@@ -12,7 +12,7 @@ use blixard_node::recovery::without_cluster;
 use super::cluster::{Manner, entry, has, key, refusal};
 use super::{Mail, Scene, Verdict, WORKER, rules};
 
-pub(super) const STEPS: u64 = 23;
+pub(super) const STEPS: u64 = 24;
 /// The only member that can be faulty, and one that it invents.
 pub(super) const FAULTY: NodeId = NodeId(3);
 pub(super) const INVENTED: NodeId = NodeId(80);
@@ -62,11 +62,7 @@ impl Scene<'_> {
                 cluster.members.push(entry(self.newest));
                 "a member joins"
             }
-            9 if can_be_odd && cluster.others().len() > 1 => {
-                cluster.members.retain(|member| member.node != one);
-                cluster.odd.remove(&one);
-                "a member is removed"
-            }
+            9 if can_be_odd && cluster.others().len() > 1 => self.remove(one),
             10 => {
                 let moved = cluster.members.iter_mut().find(|member| member.node == one);
                 moved.expect("a member").address = format!("moved:{}", self.rng.below(1000));
@@ -120,6 +116,7 @@ impl Scene<'_> {
                 "the host is removed"
             }
             21 if is_member && self.rng.ratio(1, 3) => self.leave(),
+            23 if self.rng.ratio(1, 4) => self.replace_all(),
             _ => "",
         }
     }
@@ -127,6 +124,29 @@ impl Scene<'_> {
     fn make(&mut self, node: NodeId, manner: Manner, phrase: &'static str) -> &'static str {
         self.cluster.odd.insert(node, manner);
         phrase
+    }
+
+    /// A member that misses its own removal keeps answering, and still has its key.
+    fn remove(&mut self, node: NodeId) -> &'static str {
+        let outdated = Manner::Outdated(self.cluster.leader, self.cluster.members.clone());
+        self.cluster.members.retain(|member| member.node != node);
+        if self.rng.ratio(1, 2) {
+            return self.make(node, outdated, "a member is removed without its knowledge");
+        }
+        self.cluster.odd.remove(&node);
+        "a member is removed"
+    }
+
+    /// Afterwards, only an operator can tell the host of a member.
+    fn replace_all(&mut self) -> &'static str {
+        let new = [1, 2].map(|offset| NodeId(self.newest.0 + offset));
+        self.cluster.members.retain(|member| member.node == WORKER);
+        self.cluster.members.extend(new.map(entry));
+        self.cluster.odd.clear();
+        (self.cluster.leader, self.newest) = (Some(new[0]), new[1]);
+        self.story.push("all other members are replaced");
+        let named = new[self.rng.below(2) as usize];
+        self.restart_otherwise(named)
     }
 
     fn lie(&mut self, leader: NodeId) -> &'static str {

@@ -199,7 +199,9 @@ impl Simulation<'_, Cluster> {
     /// the way is that of a member.
     pub(super) fn is_tolerated(&mut self, hosts: (usize, usize), id: u64, message: &Message) -> bool {
         let is_lie = self.system.faulty_members.forged.contains(&id) && self.may_have_key(message.from);
-        !is_lie && self.system.faulty_members.lets_through(hosts, id, &message.body)
+        // A stranger that has joined is a second faulty member, although it is on the same host.
+        let confirms = matches!(message.body, Body::Refused { .. }) && self.has_joined(message.from);
+        !is_lie && !confirms && self.system.faulty_members.lets_through(hosts, id, &message.body)
     }
 
     /// Whether members may know a stranger by the key of a faulty member.

@@ -422,3 +422,23 @@ fn faulty_hypervisor_ignores_deadlines() {
     assert_eq!(host.lives(), [(100, "started")]);
     assert_eq!(host.hypervisor.get().counts()["hypervisor.deadline_ignored"], 1);
 }
+
+/// The old host may still send a VM that has arrived, has exited, and starts again under the same epoch.
+#[test]
+fn only_a_receiving_vm_takes_memory_from_another_host() {
+    let (mut old, mut starting, mut receiving) = (Host::new(plain()), Host::new(plain()), Host::new(plain()));
+    old.start(1, 8_000);
+    old.go(200).submit(HypervisorRequest::Send { run: run(1), to: NodeId(2), epoch: Epoch(2) });
+    let parcel = old.go(300).hypervisor.get().take_parcels()[0];
+    starting.start(2, 8_000);
+    let (name, spec) = (VmName::new("a").expect("a name"), spec());
+    receiving.submit(HypervisorRequest::Receive {
+        run: run(2),
+        name,
+        spec,
+        artifact: None,
+        deadline: at(8_000),
+    });
+    assert!(receiving.go(50).hypervisor.get().arrives(at(50), &parcel));
+    assert!(!starting.go(50).hypervisor.get().arrives(at(50), &parcel));
+}

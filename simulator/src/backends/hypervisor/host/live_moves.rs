@@ -39,6 +39,11 @@ impl Slot {
         self.alive || self.state == RunState::Paused
     }
 
+    /// A VM that boots does not wait: a real hypervisor opens no socket for it.
+    fn waits_for_memory(&self) -> bool {
+        self.state == RunState::Starting && self.halted && !self.alive
+    }
+
     pub(super) fn executes(&self) -> bool {
         self.alive && !self.frozen && !self.halted
     }
@@ -65,8 +70,7 @@ impl SimHypervisor {
     /// A part of a VM arrives. Returns whether it was expected.
     pub fn arrives(&mut self, now: Time, parcel: &Parcel) -> bool {
         let run = parcel.run;
-        let is_expected =
-            |slot: &&mut Slot| slot.run == run && slot.state == RunState::Starting && !slot.alive;
+        let is_expected = |slot: &&mut Slot| slot.run == run && slot.waits_for_memory();
         let slot = self.runs.get_mut(&run.vm).filter(|_| !self.suspended).filter(is_expected);
         if !parcel.is_last {
             return slot.is_some();

@@ -108,10 +108,19 @@ impl Simulation<'_, Cluster> {
         self.system.left_behind.contains(&host)
     }
 
+    /// A host that had not joined the old cluster can join the new one by itself, and may soon lead it.
+    pub(super) fn follow_if_joined(&mut self, host: usize) {
+        let Some(node) = self.hosts[host].process.as_ref().map(|process| process.node()) else { return };
+        if node.identity().cluster == self.system.cluster_id && self.system.left_behind.remove(&host) {
+            self.system.checkers.on_open(self.true_time(), node);
+            self.refresh_askable();
+        }
+    }
+
     /// The operator moves a host to the new cluster.
     pub(super) fn move_host(&mut self, host: usize) {
         let new = self.system.cluster_id;
-        // A host that had not joined the old cluster can join the new one by itself.
+        // It may have crashed just after it joined by itself.
         if !self.system.left_behind.remove(&host) || self.cluster_on_disk(host) == Some(new) {
             return;
         }

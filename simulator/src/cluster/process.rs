@@ -321,6 +321,7 @@ impl Simulation<'_, Cluster> {
         // count.
         let mut below_level = None;
         let is_impostor = self.hosts[number].own.presence == Presence::Impostor;
+        self.follow_if_joined(number);
         let is_followed = self.is_followed(number);
         if let Some(process) = &mut self.hosts[number].process {
             events.extend(process.take_events());

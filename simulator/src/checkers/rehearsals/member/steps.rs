@@ -217,6 +217,9 @@ impl Scene<'_> {
         } else {
             1
         };
+        if copies == 0 {
+            self.calm_from = self.calm_from.max(self.now());
+        }
         let is_forged = self.has_impostors && self.rng.ratio(1, 8);
         for copy in 0..copies + u64::from(is_forged) {
             let mut message = Message {

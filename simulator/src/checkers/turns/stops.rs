@@ -7,7 +7,6 @@ use blixard_node::command::Action;
 use blixard_node::config::NodeConfig;
 use blixard_node::ids::{Epoch, NodeId, VmId};
 use blixard_node::state::State;
-use blixard_node::stored::LogEntry;
 use blixard_node::time::{Duration, Time};
 
 use super::{Finding, Rule, Turn};
@@ -51,9 +50,9 @@ impl Rule for Stops {
             return Ok(());
         };
         let is_stopping =
-            if turn.has_applied() { self.follow(state, turn.now) } else { !self.stopping.is_empty() };
-        let mut appended = turn.written.iter().flat_map(|batch| &batch.append);
-        let makes_room = is_stopping && appended.any(is_for_room);
+            if turn.has_applied() { self.follow(state, turn) } else { !self.stopping.is_empty() };
+        let makes_room =
+            is_stopping && proposed(turn).any(|action| matches!(action, Action::MakeRoom { .. }));
         let gap = turn.now.since(std::mem::replace(&mut self.last_turn, turn.now));
         if makes_room || self.blocked.is_none() {
             self.blocked_for = Duration::ZERO;
@@ -72,20 +71,22 @@ impl Rule for Stops {
 
 impl Stops {
     /// Returns whether a VM was stopping during the whole turn.
-    fn follow(&mut self, state: &State, now: Time) -> bool {
+    fn follow(&mut self, state: &State, turn: &Turn<'_>) -> bool {
         let before = std::mem::replace(&mut self.stopping, stopping(state));
         if self.stopping.is_empty() {
             self.blocked = None;
             return false;
         }
-        self.first.get_or_insert(now);
+        self.first.get_or_insert(turn.now);
         let (waiting, by) = (waiting(state), self.stopping.iter().map(|(node, ..)| *node).collect());
         let first = waiting.first().filter(|vm| !in_the_way(state, vm, &by).is_empty());
         let blocked = first.map(|vm| Blocked { vm: vm.id, line: waiting.len().min(LINE), by });
         if blocked != self.blocked {
             (self.blocked, self.blocked_for) = (blocked, Duration::ZERO);
         }
-        before.iter().any(|vm| self.stopping.contains(vm))
+        // A single voter applies its entries at once. So a host can be lost and return within one turn.
+        let was_lost = |node| proposed(turn).any(|action| action == Action::MarkHostAvailable { node });
+        before.iter().any(|vm| self.stopping.contains(vm) && !was_lost(vm.0))
     }
 }
 
@@ -97,6 +98,7 @@ fn stopping(state: &State) -> Vec<(NodeId, VmId, Epoch)> {
         .collect()
 }
 
-fn is_for_room(entry: &LogEntry) -> bool {
-    decode_command(&entry.data).is_ok_and(|command| matches!(command.action, Action::MakeRoom { .. }))
+fn proposed(turn: &Turn<'_>) -> impl Iterator<Item = Action> {
+    let appended = turn.written.iter().flat_map(|batch| &batch.append);
+    appended.filter_map(|entry| Some(decode_command(&entry.data).ok()?.action))
 }

@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
-# Continues the search for a million runs without a failure, and adds each finished batch to a log:
+# Continues the search for a million runs without a failure of the node, and logs each finished batch:
 #
 #   scripts/million_runs.sh [--batches N]
 #
 # A batch has 5,000 runs. With --batches, the script stops after N more of them; with 0, it only prints
 # the totals. Commit the log, and any machine can continue it. After Ctrl-C, only the last batch is
-# repeated. The exit code is 1 if a run of these sources has failed. Needs what fast_sim.sh needs.
+# repeated. All batches run on one commit, until the node changes. The exit code is 1 if a run has failed
+# and was not shown to be a false alarm. Needs what fast_sim.sh needs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 log=$PWD/docs/results/million-runs.tsv
 goal=1000000
 batch_runs=5000
-# The files that decide what a batch does. Batches add up only while these stay the same.
-inputs=(Cargo.lock src/{node,runtime,toml}/src simulator/src scenarios/rehearsals.toml tests/{corpus,regressions})
+# A change of these files begins the count anew.
+node=(Cargo.lock src/{node,runtime,toml}/src)
+# The files that decide what a batch does.
+inputs=("${node[@]}" simulator/src scenarios/rehearsals.toml tests/{corpus,regressions})
 # The batches take turns.
 searches=("--corpus tests/regressions" "--corpus tests/corpus" "--no-corpus --without feedback")
 
@@ -30,12 +33,31 @@ batches() { total 1; }
 failed() { total '$6'; }
 held() { total '$4 - $5 - $6'; }
 
+# The failures that have got a regression since the commit. The tests show that the same node passes it.
+false_alarms() {
+    comm -12 \
+        <(awk -F '\t' -v sources="$sources" '$1 "" == sources { print $9 }' "$log" | tr ' ' '\n' | sort) \
+        <(git diff --name-only --no-renames --diff-filter=A "$commit" HEAD -- tests/regressions |
+            sed 's|.*/||; s|\.toml$||' | sort) | wc -l
+}
+
 report() {
-    echo "sources $sources: $(held) of $goal runs held, $(total '$5') inconclusive, $(failed) failed"
+    echo "commit $commit: $(held) of $goal runs held, $(total '$5') inconclusive," \
+        "$(failed) failed, $(false_alarms) of them false alarms"
+}
+
+# The commit of the last batch if the node has not changed since, and otherwise the newest one.
+commit_to_search() {
+    local last
+    last=$(tail -n +2 "$log" | tail -n 1 | cut -f 2)
+    git cat-file -e "${last:=HEAD}^{commit}" 2>/dev/null ||
+        fail "commit $last of the last batch is missing. Run \"git fetch --unshallow\"."
+    git diff --quiet "$last" HEAD -- "${node[@]}" || last=HEAD
+    git rev-parse --short=8 "$last"
 }
 
 run_batch() {
-    local number=$1 options summary=$work/summary status=0
+    local number=$1 options failures summary=$work/summary status=0
     # Other sources get other seeds, so a fix is not tested only by the runs that led to it.
     options="--seed $((0x${sources:0:6} * 1000 + number)) ${searches[number % ${#searches[@]}]}"
     # shellcheck disable=SC2086
@@ -44,8 +66,9 @@ run_batch() {
     value() { sed -n "s/^$1 \+//p" "$summary" | tail -n 1; }
     [ "$status" -eq 0 ] || cat "$summary"
     [ "$(value runs)" = "$batch_runs" ] || fail "batch $number ended early with exit code $status. Run this script again."
-    printf '%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n' "$sources" "$commit" "$number" "$batch_runs" \
-        "$(value inconclusive)" "$(value failed)" "$(value trace)" "$options" >>"$log"
+    failures=$(sed -n 's|^reproduce .*/\(.*\)\.toml$|\1|p' "$summary" | paste -s -d ' ')
+    printf '%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n' "$sources" "$commit" "$number" "$batch_runs" \
+        "$(value inconclusive)" "$(value failed)" "$(value trace)" "$options" "${failures:--}" >>"$log"
 }
 
 case "$#:${1:-}" in
@@ -57,25 +80,26 @@ esac
 changed=$(git status --porcelain -- "${inputs[@]}")
 [ -z "$changed" ] || fail "these files differ from the last commit. Commit them first:"$'\n'"$changed"
 
-commit=$(git rev-parse --short=8 HEAD)
-sources=$(git ls-tree HEAD -- "${inputs[@]}" | sha256sum | cut -c 1-12)
-artifacts=$(realpath -m "${CARGO_TARGET_DIR:-target}/explored")
+commit=$(commit_to_search)
+sources=$(git ls-tree "$commit" -- "${inputs[@]}" | sha256sum | cut -c 1-12)
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+artifacts=$target/explored
 
 if [ "$left" -gt 0 ] && [ "$(held)" -lt "$goal" ]; then
     exec {lock}<"$log"
     flock --nonblock "$lock" || fail "another search writes $log. Wait for it, or stop it."
-    # The search uses copies, so the checkout may change meanwhile.
+    # The search uses a copy, so the checkout may change meanwhile.
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    git archive HEAD tests/corpus tests/regressions | tar -x -C "$work"
+    # Cargo sees changes by the time of a file. So the files get the current time, and a target folder of their own.
+    git archive "$commit" | tar -x --touch -C "$work"
     # The build must not keep the lock if this script is killed.
-    built=$(exec scripts/fast_sim.sh {lock}<&-)
+    built=$(cd "$work" && CARGO_TARGET_DIR=$target/million exec scripts/fast_sim.sh {lock}<&-)
     cp "$built" "$work/blixard-sim"
-    git diff --quiet "$commit" -- "${inputs[@]}" || fail "the sources changed during the build. Run this script again."
     while ((left-- > 0)) && [ "$(held)" -lt "$goal" ]; do
         report >&2
         run_batch "$(batches)"
     done
 fi
 report
-[ "$(failed)" -eq 0 ]
+[ "$(failed)" -eq "$(false_alarms)" ]

@@ -9,7 +9,7 @@ use blixard_node::request::{Reply, Request};
 use blixard_runtime::{Disk as _, DiskError, TURN_INPUTS_MAX};
 
 use super::Cluster;
-use crate::checkers::turns::{Turn, TurnRules};
+use crate::checkers::turns::{TRANSFER_MAX, Turn, TurnRules};
 use crate::engine::Simulation;
 use crate::scenario::Storage;
 use crate::trace::violation::Finding;
@@ -47,8 +47,9 @@ impl Simulation<'_, Cluster> {
             inputs().for_each(|input| self.system.checkers.on_input(now, host.node, input));
         }
         if inputs().any(asks_for_transfer) {
-            let (node, takes) = (host.node, self.leader_check_interval());
-            self.system.checkers.on_transfer(node, takes);
+            let (node, repeats) = (host.node, host.own.retiring);
+            let once = self.leader_check_interval();
+            self.system.checkers.on_transfer(node, if repeats { once.max(TRANSFER_MAX) } else { once });
         }
     }
 

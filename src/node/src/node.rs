@@ -47,6 +47,8 @@ pub struct Node {
     /// The time at which the node stops trying to transfer leadership. None if it is not shutting
     /// down.
     shut_down_by: Option<Time>,
+    /// The voters that were asked to take over during the shutdown, the most recent one last.
+    tried_successors: Vec<NodeId>,
     /// The node has not had a turn yet, so committed entries on its disk are not applied.
     fresh: bool,
     now: Now,
@@ -80,8 +82,18 @@ impl Node {
                 OpenFailure::BelowLevel(cluster) => OpenError::BelowLevel { cluster, own },
             })?;
         let me = Me::new(config, identity, process, probes);
-        let forwards = Forwards::default();
-        Ok(Self { me, controller, agent, join, forwards, shut_down_by: None, fresh: true, now })
+        let (forwards, tried_successors) = (Forwards::default(), Vec::new());
+        Ok(Self {
+            me,
+            controller,
+            agent,
+            join,
+            forwards,
+            shut_down_by: None,
+            tried_successors,
+            fresh: true,
+            now,
+        })
     }
 
     /// The node's ID.
@@ -342,7 +354,10 @@ impl Node {
             }
             Some(_) if is_transferring => {}
             Some(mut leader) => {
-                let _ = leader.transfer_leadership(None, ctx);
+                let to = leader.best_successor(ctx.id(), &self.tried_successors);
+                self.tried_successors.retain(|tried| Some(*tried) != to);
+                self.tried_successors.extend(to);
+                let _ = leader.transfer_leadership(to, ctx);
                 self.controller.settle(ctx);
             }
         }

@@ -29,6 +29,8 @@ pub(super) struct Maintenance {
     may_transfer: bool,
     is_asked_to_transfer: bool,
     shuts_down: bool,
+    /// The voter that was last asked to take over during the shutdown, and when.
+    successor: Option<(NodeId, Time)>,
     /// For each available host: no lease began later.
     leased: BTreeMap<NodeId, Time>,
     /// For each term and follower: the highest index that may match, and the time of its last answer.
@@ -61,7 +63,7 @@ impl Rule for Maintenance {
             self.may_transfer = false;
             self.leased.clear();
         }
-        self.may_transfer |= std::mem::take(&mut self.is_asked_to_transfer) || self.shuts_down;
+        self.may_transfer |= std::mem::take(&mut self.is_asked_to_transfer);
         let Some(state) = turn.node.state().filter(|_| turn.node.consensus().is_leader) else {
             return Ok(());
         };
@@ -77,6 +79,9 @@ impl Rule for Maintenance {
             .try_for_each(|entry| self.change(turn, entry, config))?;
         if self.may_transfer {
             return Ok(());
+        }
+        if self.shuts_down {
+            return self.shutdown(turn, config);
         }
         if turn.sent_raft(TIMEOUT_NOW).next().is_some() {
             return turn.wrong("decisions", "transfers leadership without a reason");
@@ -100,6 +105,22 @@ impl Maintenance {
             state.hosts.iter().filter(|(node, host)| !host.lost && host.incarnation.0 != 0 && **node != me);
         self.leased =
             watched.map(|(node, _)| (*node, self.leased.get(node).copied().unwrap_or(turn.now))).collect();
+    }
+
+    /// Checks that a leader that shuts down tries another voter after a failed transfer.
+    fn shutdown(&mut self, turn: &Turn<'_>, NodeConfig { raft, id, .. }: &NodeConfig) -> Result<(), Finding> {
+        let sent = turn.sent.iter().find(|sent| type_of(&sent.message) == Some(TIMEOUT_NOW));
+        let Some(to) = sent.map(|sent| sent.to) else { return Ok(()) };
+        let Some((last, since)) = self.successor.replace((to, turn.now)) else { return Ok(()) };
+        // Within one transfer, an answer of the voter can repeat the message.
+        let is_silent = self.answers.get(&(turn.node.consensus().term, to)).is_none_or(|(_, at)| *at < since);
+        // A transfer to a voter that lags sends no such message, but takes an election timeout.
+        let is_next = turn.now.since(since) < Duration(2 * raft.tick.0 * (raft.election_ticks - 1));
+        let has_choice = turn.node.membership().voters.iter().any(|voter| ![*id, to].contains(voter));
+        if last == to && is_silent && is_next && has_choice {
+            return turn.wrong("decisions", format!("asks the silent host {} again to take over", to.0));
+        }
+        Ok(())
     }
 
     /// Checks a membership change that the leader has proposed in this turn.

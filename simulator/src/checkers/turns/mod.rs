@@ -46,6 +46,7 @@ use blixard_node::state::Vm;
 use blixard_node::stored::{Stored, WriteBatch};
 use blixard_node::time::{Duration, Time};
 pub(crate) use persistence::{Persistence, apply, end_of_log};
+pub(crate) use shutdown::TRANSFER_MAX;
 
 use super::{Checkers, Finding, model};
 use crate::backends::network::Sent;

@@ -7,7 +7,8 @@ use blixard_node::time::{Duration, Time};
 
 use super::{Finding, Rule, Turn};
 
-const TRANSFER_MAX: Duration = Duration::from_secs(3);
+/// A leader that shuts down tries for so long to transfer leadership.
+pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {

@@ -75,10 +75,11 @@ impl Node {
     }
 
     fn save(&self, out: &mut Output) {
-        let Self { me, controller, agent, join, forwards, shut_down_by, fresh, now } = self;
+        let Self { me, controller, agent, join, forwards, shut_down_by, tried_successors, fresh, now } = self;
         let state_hash = &controller.state().map(State::hash);
         write_fields!(out; 1 me, 2 agent, 3 join, 4 forwards, 5 shut_down_by, 6 fresh, 7 now, 8 state_hash);
         out.message(9, |out| controller.save(out));
+        write_fields!(out; 10 tried_successors);
     }
 
     /// Returns the node without a state, and the hash of the state.
@@ -89,7 +90,11 @@ impl Node {
             config.validate().map_err(|error| CodecError::malformed("a checkpoint", error.to_string()))?;
             input.at(9, "Node.controller").is_present()?;
             let controller = input.message(|input| Controller::load(input, config, checkpoint))?;
-            Ok((Self { me, controller, agent, join, forwards, shut_down_by, fresh, now }, state_hash))
+            read_fields!(input, "Node"; 10 tried_successors);
+            Ok((
+                Self { me, controller, agent, join, forwards, shut_down_by, tried_successors, fresh, now },
+                state_hash,
+            ))
         };
         read_message("a checkpoint", &checkpoint.node, &Source::recorded(None), read).map_err(|error| *error)
     }

@@ -41,3 +41,16 @@ fn leader_without_reachable_voters_is_ready_after_3_s() {
     cluster.run(millis(2_101));
     assert!(is_ready(&cluster, leader));
 }
+
+/// A transfer ends with a quorum check, after which all voters look alike.
+#[test]
+fn leader_tries_another_voter_after_a_failed_transfer() {
+    for dead in 0..2 {
+        let (mut cluster, leader, followers) = Cluster::three();
+        cluster.run(SECOND);
+        cluster.crash(followers[dead]);
+        cluster.turn(leader, Input::ShutDown);
+        cluster.run(SECOND * 2);
+        assert_eq!(cluster.leader(), Some(followers[1 - dead]));
+    }
+}

@@ -64,6 +64,20 @@ pub(super) fn unreplicated_entries(scenario: &mut Scenario, rng: &mut Rng) {
     repeat(scenario, FaultKind::IsolateLeader, soon, long, Among::Any);
 }
 
+/// Leaders that want to transfer leadership just after a follower has failed.
+pub(super) fn failed_transfers(scenario: &mut Scenario, rng: &mut Rng) {
+    use FaultKind as K;
+    clear_others(scenario, rng);
+    (scenario.cluster.voters, scenario.cluster.workers) = (5, 0);
+    set_election(scenario, 50, 10);
+    // With few writes, the failed follower has as long a log as the others.
+    scenario.workload.operations_per_second = rng.between(1, 4);
+    let failure = [K::HostReboot, K::Pause, K::DiskStall, K::Isolate][rng.below(4) as usize];
+    repeat(scenario, failure, Spread::millis(500, 2_000), Spread::millis(600, 2_000), Among::Followers);
+    let planned = [K::Retire, K::Retire, K::Drain, K::TransferLeader][rng.below(4) as usize];
+    repeat(scenario, planned, Spread::millis(1_000, 2_000), Spread::millis(10, 200), Among::Leader);
+}
+
 /// Membership changes and partitions.
 pub(super) fn members(scenario: &mut Scenario, rng: &mut Rng) {
     if rng.ratio(1, 2) {

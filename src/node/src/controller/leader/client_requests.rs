@@ -231,25 +231,30 @@ impl Leader<'_> {
         }
     }
 
-    /// Begins to transfer leadership to `to`, or else to the best voter: reachable since the last
-    /// quorum check, not lost, and with the longest log, in this order of importance. Right after a
-    /// quorum check, no voter counts as reachable.
+    /// The best voter to take over: reachable since the last quorum check, not lost, and with the
+    /// longest log, in this order of importance.
+    ///
+    /// A failed transfer ends with a quorum check, after which no voter counts as reachable. So the
+    /// `tried` voters come last, in their order. Otherwise a dead one could be chosen again and again.
+    pub(crate) fn best_successor(&self, me: NodeId, tried: &[NodeId]) -> Option<NodeId> {
+        let rank = |node: &NodeId| {
+            let turn = tried.iter().position(|other| other == node);
+            let progress = self.consensus.progress(*node);
+            let (reachable, matched) = progress.map_or((false, 0), |p| (p.recent_active, p.matched));
+            let is_available = self.state.hosts.get(node).is_some_and(|host| !host.lost);
+            (Reverse(turn), reachable, is_available, matched, Reverse(*node))
+        };
+        self.consensus.log().membership().voters.iter().copied().filter(|node| *node != me).max_by_key(rank)
+    }
+
+    /// Begins to transfer leadership to `to`, or else to the best voter.
     pub(crate) fn transfer_leadership(&mut self, to: Option<NodeId>, ctx: &mut Context<'_>) -> Reply {
         let me = ctx.id();
         let voters = &self.consensus.log().membership().voters;
-        let is_available = |node: &NodeId| self.state.hosts.get(node).is_some_and(|host| !host.lost);
-        let rank = |node: &&NodeId| {
-            let progress = self.consensus.progress(**node);
-            let (reachable, matched) = progress.map_or((false, 0), |p| (p.recent_active, p.matched));
-            (reachable, is_available(node), matched, Reverse(**node))
-        };
         let to = match to {
             Some(node) if !voters.contains(&node) => return Err(RequestError::NotAVoter { node }),
             Some(node) => node,
-            None => {
-                let best = voters.iter().filter(|node| **node != me).max_by_key(rank);
-                *best.ok_or(RequestError::LastHost { node: me })?
-            }
+            None => self.best_successor(me, &[]).ok_or(RequestError::LastHost { node: me })?,
         };
         if to != me {
             ctx.hit(Probe::LeadershipTransferred);

@@ -219,12 +219,14 @@ impl<S: System> Simulation<'_, S> {
     }
 
     fn hold_messages(&mut self, fault: &mut Fault, lasts: Duration, rng: &mut Rng) -> Effect<S> {
+        let to = if fault.node.is_some() { Some(self.target(fault, rng)?) } else { None };
         if fault.messages.is_empty() {
             fault.messages = MESSAGES.iter().filter(|_| rng.ratio(1, 8)).map(|&kind| kind.into()).collect();
         }
         let kinds = (0..).zip(MESSAGES).filter(|(_, kind)| fault.messages.iter().any(|held| held == *kind));
-        kinds.for_each(|(kind, _)| self.links.hold(kind, self.now.get() + lasts.0));
-        Some((partitions::mask(&self.present()), Some(Undo::Nothing)))
+        kinds.for_each(|(kind, _)| self.links.hold(to, kind, self.now.get() + lasts.0));
+        let hosts = to.map_or_else(|| self.present(), |host| vec![host]);
+        Some((partitions::mask(&hosts), Some(Undo::Nothing)))
     }
 
     fn crash_one(&mut self, fault: &mut Fault, lasts: Duration, rng: &mut FaultRng) -> Effect<S> {

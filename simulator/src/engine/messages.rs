@@ -42,7 +42,7 @@ impl<S: System> Simulation<'_, S> {
             Fate::Arrives(_) | Fate::Twice(..) => {}
         }
         let transfer =
-            self.transfer(from, host, &message) + self.links.held_for(kind as usize, self.now.get());
+            self.transfer(from, host, &message) + self.links.held_for(host, kind as usize, self.now.get());
         let message = match self.encode(from, host, message) {
             Ok(message) => message,
             Err(difference) => return self.fail("codec", difference),

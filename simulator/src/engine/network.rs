@@ -39,8 +39,8 @@ pub struct Links {
     delays: Vec<Duration>,
     /// When each host has sent all its earlier messages, if its bandwidth is limited.
     sent_at: Vec<u64>,
-    /// The time until which each kind of message is held back.
-    held_until: [u64; MESSAGES.len()],
+    /// For each receiver, the time until which each kind of message is held back.
+    held_until: Vec<[u64; MESSAGES.len()]>,
 }
 
 impl Links {
@@ -58,7 +58,7 @@ impl Links {
             slow: vec![Duration::ZERO; hosts],
             delays: vec![Duration::ZERO; links],
             sent_at: vec![0; hosts],
-            held_until: [0; _],
+            held_until: vec![[0; _]; hosts],
         }
     }
 
@@ -136,15 +136,17 @@ impl Links {
         *delay = Duration(delay.0.saturating_sub(by.0));
     }
 
-    /// Holds back a kind of messages on all links. `kind` is its number in traces.
-    pub fn hold(&mut self, kind: usize, until: u64) {
-        self.held_until[kind] = self.held_until[kind].max(until);
+    /// Holds back a kind of messages to one host, or to all. `kind` is its number in traces.
+    pub fn hold(&mut self, to: Option<usize>, kind: usize, until: u64) {
+        for host in to.map_or(0..self.hosts, |host| host..host + 1) {
+            self.held_until[host][kind] = self.held_until[host][kind].max(until);
+        }
     }
 
     /// The time for which a message is held back.
     #[must_use]
-    pub fn held_for(&self, kind: usize, now: u64) -> Duration {
-        Duration(self.held_until[kind].saturating_sub(now))
+    pub fn held_for(&self, to: usize, kind: usize, now: u64) -> Duration {
+        Duration(self.held_until[to][kind].saturating_sub(now))
     }
 
     /// From now on no message is lost, doubled or reordered. Cut links stay cut.
@@ -153,7 +155,7 @@ impl Links {
         self.config.duplication = Chance::NEVER;
         self.config.reordering = Chance::NEVER;
         self.slow.fill(Duration::ZERO);
-        self.held_until.fill(0);
+        self.held_until.fill([0; _]);
     }
 
     fn happens(&mut self, chance: Chance, link: usize) -> bool {
@@ -201,12 +203,14 @@ mod tests {
     #[test]
     fn only_held_kinds_wait_and_only_until_the_last_hold_ends() {
         let mut links = Links::new(2, Network::default(), 7);
-        links.hold(3, 900);
-        links.hold(3, 500);
-        let waits = [(3, 100), (4, 100), (3, 1_000)].map(|(kind, now)| links.held_for(kind, now).0);
+        links.hold(None, 3, 900);
+        links.hold(None, 3, 500);
+        links.hold(Some(0), 4, 700);
+        assert_eq!(links.held_for(0, 4, 100).0, 600);
+        let waits = [(3, 100), (4, 100), (3, 1_000)].map(|(kind, now)| links.held_for(1, kind, now).0);
         assert_eq!(waits, [800, 0, 0]);
         links.heal_all();
-        assert_eq!(links.held_for(3, 100), Duration::ZERO);
+        assert_eq!(links.held_for(1, 3, 100), Duration::ZERO);
     }
 
     #[test]

@@ -108,8 +108,8 @@ words! {
         /// An operator changes a few running VMs with health checks: a roll-out, which may be broken, other
         /// labels, policies or ports, or a pause.
         Deploy = "deploy",
-        /// Holds back all messages of some kinds until the fault ends. With `append`, nothing is committed,
-        /// while leases and reads go on.
+        /// Holds back all messages of some kinds until the fault ends, or only those to `node`. With
+        /// `append`, nothing is committed, while leases and reads go on.
         Hold = "hold",
     }
 }
@@ -247,7 +247,7 @@ pub(super) fn keys_of(kind: FaultKind) -> &'static [&'static str] {
     match kind {
         K::Partition | K::OneWay | K::IsolateLeader | K::Bridge | K::Ring | K::Split => &["lasts", "hosts"],
         K::Lag => &["lasts", "among", "node", "by", "hosts"],
-        K::Hold => &["lasts", "messages"],
+        K::Hold => &["lasts", "node", "messages"],
         K::CrashAll | K::MoveVolumes => &["lasts"],
         K::Isolate | K::Reconfigure | K::Drain | K::PowerOff => &["lasts", "among", "node"],
         K::DiskRot | K::GreedyGuests => &["lasts", "among", "node", "times"],

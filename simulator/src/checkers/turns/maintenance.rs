@@ -20,6 +20,9 @@ use crate::checkers::duties;
 
 /// A host that lacks more entries has not caught up.
 const LAG_MAX: u64 = 128;
+/// The time in which a leader tries another host beside learners that get no log, and their highest number.
+const LEARNER_WAIT_MAX: Duration = Duration::from_secs(62);
+const LEARNERS_MAX: usize = 8;
 /// The time that a leader has to repeat a proposal that its log has not accepted.
 const RETRY_MAX: Duration = Duration::from_millis(150);
 
@@ -31,6 +34,8 @@ pub(super) struct Maintenance {
     shuts_down: bool,
     /// The voter that was last asked to take over during the shutdown, and when.
     successor: Option<(NodeId, Time)>,
+    /// The learners if none of them has any log, and since when another host could be tried.
+    empty_learners: Option<(Vec<NodeId>, Time)>,
     /// For each available host: no lease began later.
     leased: BTreeMap<NodeId, Time>,
     /// For each term and follower: the highest index that may match, and the time of its last answer.
@@ -62,6 +67,7 @@ impl Rule for Maintenance {
         if !turn.leads_on {
             self.may_transfer = false;
             self.leased.clear();
+            self.empty_learners = None;
         }
         self.may_transfer |= std::mem::take(&mut self.is_asked_to_transfer);
         let Some(state) = turn.node.state().filter(|_| turn.node.consensus().is_leader) else {
@@ -86,6 +92,7 @@ impl Rule for Maintenance {
         if turn.sent_raft(TIMEOUT_NOW).next().is_some() {
             return turn.wrong("decisions", "transfers leadership without a reason");
         }
+        self.learners(turn, state)?;
         if turn.is_idle() { self.idle(turn, state) } else { Ok(()) }
     }
 }
@@ -119,6 +126,28 @@ impl Maintenance {
         let has_choice = turn.node.membership().voters.iter().any(|voter| ![*id, to].contains(voter));
         if last == to && is_silent && is_next && has_choice {
             return turn.wrong("decisions", format!("asks the silent host {} again to take over", to.0));
+        }
+        Ok(())
+    }
+
+    /// Checks that the leader does not wait for ever for learners, while it could try another host.
+    fn learners(&mut self, turn: &Turn<'_>, state: &State) -> Result<(), Finding> {
+        let (group, term) = (turn.node.membership(), turn.node.consensus().term);
+        let is_empty =
+            |node: &NodeId| self.answers.get(&(term, *node)).is_none_or(|(matched, _)| *matched == 0);
+        let waits = (1..LEARNERS_MAX).contains(&group.learners.len()) && group.learners.iter().all(is_empty);
+        let is_worker = |node| !group.voters.contains(node) && !group.learners.contains(node);
+        let mut hosts =
+            state.hosts.iter().filter(|(_, host)| !host.lost && !host.leaving).map(|(node, _)| node);
+        let spare = waits.then(|| hosts.find(|node| is_worker(*node))).flatten();
+        self.empty_learners.take_if(|(known, _)| spare.is_none() || *known != group.learners);
+        let Some(spare) = spare.filter(|_| turn.is_idle()) else { return Ok(()) };
+        let (_, since) = self.empty_learners.get_or_insert_with(|| (group.learners.clone(), turn.now));
+        if turn.now.since(*since) > LEARNER_WAIT_MAX {
+            return turn.wrong(
+                "timing",
+                format!("waits for learners without a log, and does not try host {}", spare.0),
+            );
         }
         Ok(())
     }

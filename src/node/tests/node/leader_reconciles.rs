@@ -264,3 +264,37 @@ fn learners_are_promoted_although_maintenance_began_with_a_quorum_check() {
         assert_eq!(leader.node.membership().voters, nodes(&[1, 2, 3]), "{election_ticks} ticks");
     }
 }
+
+/// Voter 3 is dead. The `stuck` hosts send heartbeats, but get no log.
+fn leader_with_stuck_workers(hosts: u64, stuck: &[u64], span: Duration) -> TestLeader {
+    let mut setup = Setup::new(&[1, 2, 3], hosts);
+    setup.settings.voters_max = 3;
+    setup.silent = stuck.iter().copied().chain([3]).collect();
+    let mut leader = setup.lead();
+    leader.run_with_heartbeats(span, &(2..=hosts).filter(|host| *host != 3).collect::<Vec<_>>());
+    leader
+}
+
+#[test]
+fn learner_that_does_not_catch_up_gives_way_to_another_host() {
+    let mut leader = leader_with_stuck_workers(5, &[4], SECOND * 55);
+    assert_eq!((leader.proposed("learner 4"), leader.proposed("learner 5")), (1, 0));
+    leader.run_with_heartbeats(SECOND * 15, &[2, 4, 5]);
+    assert_eq!(leader.proposed("voter 5, remove 3, remove 4"), 1, "{:?}", leader.proposals());
+}
+
+/// A large snapshot can take longer than the leader waits.
+#[test]
+fn slow_learner_stays_until_one_has_caught_up() {
+    let mut leader = leader_with_stuck_workers(5, &[4, 5], SECOND * 200);
+    leader.silent.remove(&4);
+    leader.run_with_heartbeats(SECOND * 5, &[2, 4, 5]);
+    assert_eq!(leader.proposed("learner 4"), 1);
+    assert_eq!(leader.proposed("voter 4, remove 3, remove 5"), 1, "{:?}", leader.proposals());
+}
+
+#[test]
+fn leader_tries_at_most_8_learners_at_a_time() {
+    let leader = leader_with_stuck_workers(13, &(4..=13).collect::<Vec<_>>(), SECOND * 700);
+    assert_eq!(leader.proposals().iter().filter(|it| it.starts_with("learner")).count(), 8);
+}

@@ -4,7 +4,9 @@ use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
 
 use super::{clear_others, reliable_network, repeat, set_election};
-use crate::scenario::{Among, Chance, CrashPoint, FaultKind, Scenario, Spread, Storage, Trigger};
+use crate::scenario::{
+    Among, Chance, CrashPoint, Fault, FaultKind, Scenario, Spread, Storage, Trigger, When,
+};
 
 /// Frequent elections among voters that crash and restart at once. In half of the cases, there are
 /// no other faults.
@@ -76,6 +78,18 @@ pub(super) fn failed_transfers(scenario: &mut Scenario, rng: &mut Rng) {
     repeat(scenario, failure, Spread::millis(500, 2_000), Spread::millis(600, 2_000), Among::Followers);
     let planned = [K::Retire, K::Retire, K::Drain, K::TransferLeader][rng.below(4) as usize];
     repeat(scenario, planned, Spread::millis(1_000, 2_000), Spread::millis(10, 200), Among::Leader);
+}
+
+/// Voters that have to be replaced, while the first worker gets only small messages for minutes.
+pub(super) fn stuck_learners(scenario: &mut Scenario, rng: &mut Rng) {
+    clear_others(scenario, rng);
+    (scenario.cluster.voters, scenario.cluster.workers) = (3, rng.between(2, 3));
+    (scenario.run.duration, scenario.workload.operations_per_second) = (Duration::from_secs(200), 1);
+    let long = Spread::millis(70_000, 100_000);
+    repeat(scenario, FaultKind::HostReboot, Spread::millis(50_000, 100_000), long, Among::Followers);
+    let (node, messages) = (Some(4), vec!["append".into(), "snapshot-chunk".into()]);
+    let hold = Fault::new(FaultKind::Hold, When::At(Duration::ZERO));
+    scenario.faults.push(Fault { node, messages, lasts: Spread::millis(150_000, 200_000), ..hold });
 }
 
 /// Membership changes and partitions.

@@ -85,6 +85,7 @@ pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
         86..93 => features::deployments(scenario, rng),
         93 => hosts::hanging_stops(scenario, rng),
         94..96 => consensus::failed_transfers(scenario, rng),
+        96 => consensus::stuck_learners(scenario, rng),
         _ => {}
     }
     if scenario.run.downtime_max == Duration::ZERO && rng.ratio(1, 4) {

@@ -219,9 +219,11 @@ impl Leader<'_> {
                 caught_up: can_open(*node)
                     && progress.is_some_and(|p| p.matched + LAG_MAX >= last && p.matched >= needed),
                 reachable: *node == ctx.id() || progress.is_some_and(|p| p.recent_active),
+                stuck: false,
             }
         };
-        let candidates: Vec<_> = self.state.hosts.iter().map(candidate).collect();
+        let mut candidates: Vec<_> = self.state.hosts.iter().map(candidate).collect();
+        self.leader_state.learners.mark_stuck(&mut candidates, &membership.learners, ctx.now.boot);
         // During an upgrade, a voter can be elected before it has its copy of the key for secrets. Only a leader
         // with a copy can hand out further ones.
         if !can_open(ctx.id())

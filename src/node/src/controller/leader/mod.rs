@@ -16,6 +16,7 @@ mod client_requests;
 mod heartbeats;
 mod joins;
 mod leader_state;
+mod learners;
 mod leases;
 mod maintenance;
 mod stops;

@@ -6,6 +6,9 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use crate::ids::NodeId;
 use crate::stored::Membership;
 
+/// With so many learners, the leader tries no further host in the place of a stuck one.
+const LEARNERS_MAX: usize = 8;
+
 /// A member that could be a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
@@ -18,6 +21,8 @@ pub(crate) struct Candidate {
     pub(crate) caught_up: bool,
     /// It has answered the leader within the last election timeout, or is the leader.
     pub(crate) reachable: bool,
+    /// It is a learner, and has not caught up for a long time.
+    pub(crate) stuck: bool,
 }
 
 /// A step towards the target voters.
@@ -95,8 +100,8 @@ pub(crate) fn next_step(
 }
 
 /// The members that should vote: an odd number, at most `voters_max`. Available voters come first,
-/// then available learners, then other available members. Lost voters are kept only if the number
-/// would be too small without them.
+/// then available learners, then other available members, then stuck learners. Lost voters are kept
+/// only if the number would be too small without them.
 fn target_voters(
     leader: NodeId,
     membership: &Membership,
@@ -110,9 +115,9 @@ fn target_voters(
         let learns = membership.learners.contains(&member.node);
         match (member.available || member.node == leader, votes, learns) {
             (true, true, _) => Some(0),
-            (true, _, true) => Some(1),
-            (true, ..) => Some(2),
-            (false, true, _) => Some(3),
+            (true, _, true) => Some(if member.stuck { 3 } else { 1 }),
+            (true, ..) => Some(if membership.learners.len() < LEARNERS_MAX { 2 } else { 4 }),
+            (false, true, _) => Some(5),
             // It could not catch up. Fewer voters are better.
             (false, ..) => None,
         }
@@ -150,7 +155,7 @@ mod tests {
 
     fn member(node: u64, available: bool) -> Candidate {
         let (caught_up, reachable) = (available, available);
-        Candidate { node: NodeId(node), available, leaving: false, caught_up, reachable }
+        Candidate { node: NodeId(node), available, leaving: false, caught_up, reachable, stuck: false }
     }
 
     fn membership(voters: &[u64], learners: &[u64]) -> Membership {

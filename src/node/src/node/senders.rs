@@ -119,6 +119,8 @@ pub(super) fn refuse_wrong_incarnation(
     let recorded = match controller.state().and_then(|state| state.member(peer.node)) {
         _ if peer.node == own.node => Some(own.incarnation),
         Some(host) => Some(host.incarnation),
+        // A faulty member may have spoken under this ID.
+        None if agent.is_unconfirmed(peer.node) => None,
         None => agent.incarnation_of(peer.node),
     };
     let refused = removed || recorded.is_some_and(|recorded| recorded != peer.incarnation);

@@ -214,6 +214,22 @@ fn deliver_from_stranger(cluster: &mut Cluster, to: u64, body: Body) {
     cluster.turn(to, crate::cluster::proved(message));
 }
 
+/// A faulty member speaks for a new host. That host would take the refusal for a second opinion, and end.
+#[test]
+fn incarnation_that_no_leader_has_confirmed_refuses_nobody() {
+    let (mut cluster, _, [follower, other]) = Cluster::three();
+    let new_host = Member { key: Some(key_of(9)), ..Member::at(NodeId(9), "nowhere:1") };
+    let members = vec![Member { incarnation: Some(Incarnation(9)), ..new_host }];
+    let naming = Body::NotLeader { leader: None, members };
+    cluster.turn(follower, cluster.message_from(other, naming.clone()));
+    deliver_from_stranger(&mut cluster, follower, naming);
+
+    let (of, body) = (cluster.node(follower).identity().cluster, Body::Join(Box::new(offer(9))));
+    let join = Message { cluster: of, from: NodeId(9), incarnation: Incarnation(10), body };
+    cluster.turn(follower, crate::cluster::proved(join));
+    assert!(!cluster.has(follower, Probe::IdentityRefused));
+}
+
 /// Anybody could use the ID of such a node.
 #[test]
 fn node_that_is_named_without_a_key_stays_a_stranger() {

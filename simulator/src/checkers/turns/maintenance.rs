@@ -20,8 +20,9 @@ use crate::checkers::duties;
 
 /// A host that lacks more entries has not caught up.
 const LAG_MAX: u64 = 128;
-/// The time in which a leader tries another host beside learners that get no log, and their highest number.
+/// A leader waits at most this long for learners without a log before it tries another host.
 const LEARNER_WAIT_MAX: Duration = Duration::from_secs(62);
+/// With so many learners, it need not try another host.
 const LEARNERS_MAX: usize = 8;
 /// The time that a leader has to repeat a proposal that its log has not accepted.
 const RETRY_MAX: Duration = Duration::from_millis(150);

@@ -3,11 +3,11 @@
 //! Each forgery contains a mark that no member sends. The mark must never show in the cluster.
 
 use blixard_node::Node;
-use blixard_node::ids::Incarnation;
+use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::input::Input;
 use blixard_node::key::{Credentials, Key};
 use blixard_node::level::Level;
-use blixard_node::member::Peer;
+use blixard_node::member::{Member, Peer};
 use blixard_node::message::{Body, Message};
 
 use super::Cluster;
@@ -31,15 +31,22 @@ impl Simulation<'_, Cluster> {
             && let Some(body) = marked(message.body.clone())
         {
             process.network().forged(Peer { node: message.from, incarnation: message.incarnation }, KEY);
-            // A refusal goes back to the stranger, not to the member.
-            let incarnation =
-                if matches!(body, Body::Join(_)) { Incarnation(MARK) } else { message.incarnation };
+            // With the member's incarnation, the answer would go to the member.
+            let is_member = |member: &Member| member.incarnation == Some(message.incarnation);
+            let keeps_incarnation = !matches!(&body, Body::Join(spec) if spec.level() < Level::KEYS)
+                && process.node().members().iter().any(is_member)
+                && self.now.get().is_multiple_of(2);
+            let is_marked = matches!(body, Body::Join(_)) && !keeps_incarnation;
+            let incarnation = if is_marked { Incarnation(MARK) } else { message.incarnation };
             process.push(Input::Deliver(Box::new(Message { body, incarnation, ..*message }), credentials));
         }
     }
 
-    pub(super) fn check_for_forgery(&mut self, message: &Message) {
-        if is_result_of_forgery(&message.body) {
+    pub(super) fn check_for_forgery(&mut self, to: NodeId, message: &Message) {
+        // A faulty member may have announced another key itself.
+        let is_refused = matches!(&message.body, Body::Refused { reason, .. } if reason.contains("with another key"))
+            && !self.system.faulty_members.include(to);
+        if is_refused || is_result_of_forgery(&message.body) {
             self.fail("access", format!("host {} has acted on a message with a wrong key", message.from.0));
         }
     }

@@ -114,6 +114,7 @@ impl<'t, 's> Lines<'t, 's> {
             Event::MembershipChanged { ref voters, ref outgoing, ref learners } => {
                 self.log(Kind::Members, [mask(voters), mask(outgoing), mask(learners)]);
             }
+            Event::ReplicaStuck { node, .. } => told(word!(TOLD, "replica-stuck"), node.0, 0),
             Event::HostLost { node } => told(word!(TOLD, "host-lost"), node.0, 0),
             Event::LeaseExpired => told(word!(TOLD, "lease-expired"), 0, 0),
             Event::StaleAssignmentsRefused { at, got } => {

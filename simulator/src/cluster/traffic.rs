@@ -116,7 +116,7 @@ impl Simulation<'_, Cluster> {
         if !is_damaged {
             self.system.coverage.message(kind);
             self.check_answer_to_stranger(number, &message);
-            self.check_for_forgery(&message);
+            self.check_for_forgery(to, &message);
             self.maybe_forge(number, &message);
             self.system.chores += u64::from(
                 self.is_healed() && is_chore(&message.body) && self.askable_members().contains(&message.from),

@@ -234,7 +234,7 @@ kinds! {
     /// Another event that a node reported.
     Told = "told" [
         what: Word(words::TOLD), "the event";
-        detail: Number, "the lost host (`host-lost`), the sender (`invalid-message`), the revision of the refused assignments (`stale-assignments-refused`), 1 if the host is low on disk space (`disk-space`), or a feature level: of the process, if it is not the newest (`speaks-level`), or of the cluster (`level-raised`, `below-level`); else 0";
+        detail: Number, "the host (`host-lost`, `replica-stuck`), the sender (`invalid-message`), the revision of the refused assignments (`stale-assignments-refused`), 1 if the host is low on disk space (`disk-space`), or a feature level: of the process, if it is not the newest (`speaks-level`), or of the cluster (`level-raised`, `below-level`); else 0";
         other: Number, "the revision of the current assignments (`stale-assignments-refused`), the number of messages (`invalid-message`), the feature level of the process (`below-level`); else 0";
     ]
     /// The acknowledgement of a heartbeat granted a lease. A leader's own lease needs no message.

@@ -67,6 +67,7 @@ pub const TOLD: &[&str] = &[
     "disk-space",
     "other-cluster",
     "may-be-below-level",
+    "replica-stuck",
 ];
 
 /// Reports of hypervisors.

@@ -11,6 +11,7 @@ use crate::notes::Noted;
 use crate::request::Reply;
 use crate::space::Space;
 use crate::stored::WriteBatch;
+use crate::time::Duration;
 
 /// The effects of one turn.
 ///
@@ -73,6 +74,8 @@ pub enum Event {
         outgoing: Vec<NodeId>,
         learners: Vec<NodeId>,
     },
+    /// A voter or learner sends heartbeats, but has not caught up for a long time.
+    ReplicaStuck { node: NodeId, waited: Duration },
     /// The leader marked a host as lost: the host's lease has ended for certain.
     HostLost { node: NodeId },
     /// The agent's lease ended. The agent kills all VMs.

@@ -72,7 +72,7 @@ impl<A> Default for AddressBook<A> {
 }
 
 impl<A: Clone + PartialEq> AddressBook<A> {
-    /// The most connected nodes beyond the number of members. Others get no answer until a node
+    /// The most connected nodes beyond the number of members. Further strangers get no answer until a node
     /// disconnects.
     pub const GUESTS_MAX: usize = 256;
 
@@ -99,16 +99,26 @@ impl<A: Clone + PartialEq> AddressBook<A> {
     }
 
     /// Handles a new connection from a node that announces `address`. False if the node is not the
-    /// member that it claims to be.
+    /// member that it claims to be, or if there are too many strangers.
     pub fn connected(&mut self, peer: Peer, address: Address<A>) -> bool {
+        let has_room = self.connected.len() < self.members.len() + Self::GUESTS_MAX;
+        self.add(peer, address, has_room)
+    }
+
+    /// The same for a node with the invite of a member. Strangers cannot take its place.
+    pub fn connected_with_invite(&mut self, peer: Peer, address: Address<A>) -> bool {
+        self.add(peer, address, true)
+    }
+
+    fn add(&mut self, peer: Peer, address: Address<A>, mut has_room: bool) -> bool {
         if let Some(member) = self.members.get_mut(&peer.node) {
             if member.is(peer, address.key) {
                 member.moved = Some(address.clone());
+                has_room |= member.incarnation.is_some();
             } else if member.incarnation == Some(peer.incarnation) {
                 return false;
             }
         }
-        let has_room = self.connected.len() < self.members.len() + Self::GUESTS_MAX;
         match self.connected.get_mut(&peer) {
             Some(known) => {
                 known.address = address;
@@ -345,6 +355,9 @@ mod tests {
         }
         let answered = (100..400).filter(|node| address(&book, NodeId(*node)).is_some()).count();
         assert_eq!(answered, 1 + AddressBook::<&str>::GUESTS_MAX);
+        assert!(book.connected(peer(2, 7), at("new:1")), "a member always has room");
+        assert!(book.connected_with_invite(peer(3, 1), at("c:1")));
+        assert_eq!(address(&book, NodeId(3)), Some("c:1"));
     }
 
     #[test]

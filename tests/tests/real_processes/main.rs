@@ -50,6 +50,7 @@ mod recovery;
 mod refusals;
 mod shared_disks;
 mod shell;
+mod strangers;
 mod supervisors;
 mod upgrade;
 mod volume_copies;

@@ -14,6 +14,7 @@ use blixard_node::state::State;
 use blixard_node::stored::{EntryKind, LogEntry};
 use blixard_node::time::{Duration, Time};
 
+use super::stalled::Stalled;
 use super::{Finding, Rule, Turn, lost_after};
 use crate::backends::raft_types::{ADD, APPEND_RESPONSE, HEARTBEAT_RESPONSE, REMOVE, TIMEOUT_NOW, type_of};
 use crate::checkers::duties;
@@ -37,6 +38,7 @@ pub(super) struct Maintenance {
     successor: Option<(NodeId, Time)>,
     /// The learners if none of them has any log, and since when another host could be tried.
     empty_learners: Option<(Vec<NodeId>, Time)>,
+    stalled: Stalled,
     /// For each available host: no lease began later.
     leased: BTreeMap<NodeId, Time>,
     /// For each term and follower: the highest index that may match, and the time of its last answer.
@@ -69,6 +71,7 @@ impl Rule for Maintenance {
             self.may_transfer = false;
             self.leased.clear();
             self.empty_learners = None;
+            self.stalled = Stalled::default();
         }
         self.may_transfer |= std::mem::take(&mut self.is_asked_to_transfer);
         let Some(state) = turn.node.state().filter(|_| turn.node.consensus().is_leader) else {
@@ -80,6 +83,9 @@ impl Rule for Maintenance {
         if !turn.leads_on {
             return Ok(());
         }
+        let (answers, term) = (&self.answers, turn.node.consensus().term);
+        self.stalled
+            .turn(turn, state, |node| answers.get(&(term, node)).map_or(0, |(matched, _)| *matched))?;
         let appended = turn.written.iter().flat_map(|batch| &batch.append);
         appended
             .filter(|entry| entry.kind == EntryKind::Membership)
@@ -180,6 +186,7 @@ impl Maintenance {
         // Until the entry is applied, the members are those with which the leader has decided.
         let is_known = log.applied < entry.index && !self.may_transfer && added.len() + removed.len() > 0;
         let lacks_majority = 2 * voters.iter().filter(|node| answers(node)).count() <= voters.len();
+        let stalled = voters.iter().filter(|node| self.stalled.is_known(***node, turn.now)).count();
         // The leader reaches one of those who stay. So it reaches all that have answered after them.
         let newest = voters.iter().filter_map(|node| answer(node)).map(|(_, at)| *at).max();
         let could_stay = |node: &NodeId| {
@@ -196,6 +203,10 @@ impl Maintenance {
             ),
             (added.iter().any(lags), "promotes a host that has not caught up"),
             (is_known && lacks_majority, "changes to voters of which no majority answers"),
+            (
+                is_known && 2 * stalled >= voters.len(),
+                "changes to voters of which no majority stores entries",
+            ),
         ];
         turn.first_wrong("decisions", &rules)
     }

@@ -24,6 +24,7 @@ mod replies;
 mod restarts;
 mod service;
 mod shutdown;
+mod stalled;
 mod status;
 mod stops;
 mod transfers;

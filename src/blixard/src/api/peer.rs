@@ -47,11 +47,11 @@ impl Room {
     }
 
     /// Waits if the message, which has `len` bytes, has no memory yet.
-    pub(super) async fn take(&self, len: usize, from: Credentials) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn take(&self, len: usize, is_invited: bool) -> Option<OwnedSemaphorePermit> {
         let room = self.newest.lock().unwrap_or_else(PoisonError::into_inner).take();
         match (room, &self.others) {
             (None, Some((others, pace))) => {
-                if from.invited_by.is_none() {
+                if !is_invited {
                     sleep(pace.delay(len as u32, Instant::now())).await;
                 }
                 Arc::clone(others).acquire_many_owned(len as u32).await.ok()
@@ -80,18 +80,20 @@ impl PeerService for Services {
         let peer = Peer { node: from, incarnation: first.incarnation };
         tracing::debug!(peer = from.0, address, "peer connected");
         let credentials = Credentials { key, invited_by };
-        let connected = self.peers.connected(peer, Address { at: address, key });
-        if connected.is_none() {
+        let is_invited = invited_by.is_some_and(|key| self.is_of_member(key));
+        let connected = self.peers.connected(peer, Address { at: address, key }, is_invited);
+        if connected.is_none() && self.peers.is_wrong_key(from, key) {
             tracing::warn!(
                 peer = from.0,
                 "a node uses the ID of this member, but not its key. If it is this member with an older version, upgrade it"
             );
         }
         let first =
-            Delivery { message: first, credentials, room: room.take(frame.message.len(), credentials).await };
+            Delivery { message: first, credentials, room: room.take(frame.message.len(), is_invited).await };
         drop(frame);
-        let ended = self.deliver_all(peer, first, &room, frames).await;
-        if connected.is_some() {
+        let ended = self.deliver_all(peer, first, (&room, is_invited), frames).await;
+        // Otherwise a stranger could make the voters believe that their leader has ended.
+        if connected.is_some() && !self.peers.is_wrong_key(from, key) {
             self.node.sink()(Input::Disconnected { node: from });
         }
         if let Err(status) = &ended {
@@ -108,7 +110,11 @@ impl PeerService for Services {
 }
 
 impl Services {
-    /// The key of the member that has invited a new node, if the node shows a valid invite.
+    fn is_of_member(&self, key: Key) -> bool {
+        self.peers.member_with(key).is_some() || self.key.as_ref().is_some_and(|own| own.public() == key)
+    }
+
+    /// The key that has signed the invite of a new node. Anybody can sign one.
     async fn invited_by(&self, node: NodeId, metadata: &MetadataMap) -> Option<Key> {
         let invite: Invite = metadata.get(INVITE_KEY)?.to_str().ok()?.parse().ok()?;
         invite.invited_by(self.node.status().await?.cluster, node, SystemTime::now())
@@ -119,7 +125,7 @@ impl Services {
         &self,
         peer: Peer,
         first: Delivery,
-        room: &Room,
+        (room, is_invited): (&Room, bool),
         mut frames: Streaming<PeerFrame>,
     ) -> Result<(), Status> {
         let credentials = first.credentials;
@@ -137,7 +143,7 @@ impl Services {
                     Some(Delivery {
                         message,
                         credentials,
-                        room: room.take(frame.message.len(), credentials).await,
+                        room: room.take(frame.message.len(), is_invited).await,
                     })
                 }
                 None => None,

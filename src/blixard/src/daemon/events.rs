@@ -16,6 +16,11 @@ pub(super) fn log(event: &Event) {
         Event::MembershipChanged { voters, outgoing, learners } => {
             tracing::info!(?voters, ?outgoing, ?learners, "voters changed");
         }
+        Event::ReplicaStuck { node, waited } => tracing::warn!(
+            host = node.0,
+            %waited,
+            "a voter or learner does not catch up with the log; check its disk and its network, or add another host"
+        ),
         Event::HostLost { node } => {
             tracing::warn!(host = node.0, "marked a host lost: its lease has ended");
         }

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-use super::transport::root_cause;
+use super::transport::{connect_without_key, root_cause};
 use super::{ADDRESS_KEY, Address, Connect, INVITE_KEY, NODE_KEY, Queued, TO_KEY};
 use crate::net::Invite;
 
@@ -147,6 +147,9 @@ async fn exchange(
     first: Option<Queued>,
     dial: &mut Dial,
 ) -> Ended {
+    // Nothing shows that a stranger without a key is at the address that it has announced. A member there would
+    // believe the answers if they came with this node's key.
+    let connect = if dial.is_stranger && address.key.is_none() { &connect_without_key() } else { connect };
     let channel = match tokio::time::timeout(CONNECT_MAX, connect(address.clone())).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Ended::Broken(root_cause(&*error)),

@@ -156,11 +156,12 @@ impl Peers {
     }
 
     /// Records that a node has opened a stream and announced its `address`. Drop the result when
-    /// the stream ends. None if it is not the member that it claims to be.
+    /// the stream ends. None if it is not the member that it claims to be, or one stranger too many.
     #[must_use]
-    pub fn connected(&self, peer: Peer, address: Address) -> Option<Connected> {
+    pub fn connected(&self, peer: Peer, address: Address, is_invited: bool) -> Option<Connected> {
         let mut table = self.table();
-        if !table.book.connected(peer, address) {
+        let add = if is_invited { AddressBook::connected_with_invite } else { AddressBook::connected };
+        if !add(&mut table.book, peer, address) {
             return None;
         }
         if let Some(link) = table.links.get(&Route::Member(peer.node)) {
@@ -197,6 +198,16 @@ impl Peers {
             .filter(|(_, address)| address.key == Some(key))
             .map(|(node, _)| node)
             .max()
+    }
+
+    /// Whether `node` is a member with another key than this one.
+    #[must_use]
+    pub(crate) fn is_wrong_key(&self, node: NodeId, key: Option<Key>) -> bool {
+        let table = self.table();
+        table
+            .book
+            .members()
+            .any(|(member, address)| member == node && address.key.is_some() && address.key != key)
     }
 
     /// Whether a caller with this key may be a member: some member has this key, or a version without
@@ -389,7 +400,7 @@ mod tests {
         peers.directory(vec![n2]);
         peers.send(NodeId(2), message());
         let dial = dials.try_recv().expect("a link is dialled");
-        let _stream = peers.connected(Peer { node: NodeId(2), incarnation }, at("new:1"));
+        let _stream = peers.connected(Peer { node: NodeId(2), incarnation }, at("new:1"), false);
         peers.send(NodeId(2), message());
         assert_eq!(*dial.addresses.borrow(), at("new:1"));
     }
@@ -398,7 +409,7 @@ mod tests {
     fn link_to_a_node_that_asked_to_join_ends_with_its_stream() {
         let (mut peers, mut dials) = unconnected();
         let guest = Peer { node: NodeId(9), incarnation: Incarnation(1) };
-        let stream = peers.connected(guest, at("g:1"));
+        let stream = peers.connected(guest, at("g:1"), false);
         peers.answer(guest, message());
         let mut dial = dials.try_recv().expect("a link is dialled");
         drop(stream);
@@ -471,7 +482,8 @@ mod tests {
         }
         while tries.try_recv().is_ok() {}
 
-        let _stream = peers.connected(Peer { node: NodeId(2), incarnation: Incarnation(1) }, at("b:1"));
+        let _stream =
+            peers.connected(Peer { node: NodeId(2), incarnation: Incarnation(1) }, at("b:1"), false);
         peers.send(NodeId(2), message());
         let returned = tokio::time::Instant::now();
         let tried = tokio::time::timeout(2 * link::BACKOFF_MAX, tries.recv()).await;

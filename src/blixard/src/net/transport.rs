@@ -148,6 +148,11 @@ async fn dial_buffered(address: &Address, tls: &Tls, buffer: usize) -> io::Resul
 #[cfg(madsim)]
 #[must_use]
 pub fn connect() -> Connect {
+    connect_without_key()
+}
+
+/// Connects without TLS, so the receiver cannot take this node for a member.
+pub(super) fn connect_without_key() -> Connect {
     Arc::new(|address| Box::pin(async move { Ok(endpoint(&address.at)?.connect().await?) }))
 }
 

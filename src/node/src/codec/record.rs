@@ -96,6 +96,7 @@ one_of!(Event {
     16 LevelRaised { 1 level },
     17 BelowLevel { 1 cluster, 2 own },
     18 MayBeBelowLevel { 1 from, 2 cluster },
+    19 ReplicaStuck { 1 node, 2 waited },
 });
 
 message!(Noted { 1 at, 2 by, 3 revision, 4 note });

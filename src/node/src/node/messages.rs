@@ -28,13 +28,11 @@ impl Node {
             return;
         }
         let peer = Peer { node: from, incarnation };
+        if !self.has_right_key(from, credentials) && self.needs_key(cluster, peer, &body) {
+            return self.me.probes.hit(Probe::WrongKey);
+        }
         if let Body::Join(spec) = body {
             return self.asked_to_join(cluster, peer, *spec, credentials, out);
-        }
-        // The answer to a heartbeat of a version without keys is that the cluster needs a newer one.
-        let is_outdated = matches!(&body, Body::Heartbeat(heartbeat) if heartbeat.level < Level::KEYS);
-        if !is_outdated && !self.has_right_key(from, credentials) {
-            return self.me.probes.hit(Probe::WrongKey);
         }
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         let is_member = self.join.is_member(ctx.me);
@@ -79,6 +77,22 @@ impl Node {
             return;
         }
         self.dispatch(cluster, peer, body, out);
+    }
+
+    /// Whether a message under the ID of a member gets no answer without that member's key.
+    ///
+    /// Anybody can learn a member's incarnation. The answer to such a message would go to the member, which would
+    /// believe it. A version without keys only learns who leads, and that the cluster needs a newer one.
+    fn needs_key(&self, cluster: ClusterId, peer: Peer, body: &Body) -> bool {
+        let is_ours = cluster == self.me.identity.cluster;
+        match body {
+            Body::Heartbeat(heartbeat) => !(is_ours && heartbeat.level < Level::KEYS),
+            Body::Join(spec) => {
+                let is_outdated = spec.level() < Level::KEYS && spec.validate().is_ok();
+                self.is_recorded(peer) && !(is_outdated && (is_ours || cluster == ClusterId(0)))
+            }
+            _ => true,
+        }
     }
 
     /// Gives a checked message to the part of the node that handles it.

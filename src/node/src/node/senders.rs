@@ -35,6 +35,13 @@ impl Node {
         replicated.or_else(|| self.agent.key_of(node))
     }
 
+    /// Whether the replicated state or the member directory has a node with this incarnation.
+    pub(super) fn is_recorded(&self, peer: Peer) -> bool {
+        let replicated = self.controller.state().and_then(|state| state.member(peer.node));
+        replicated.is_some_and(|host| host.incarnation == peer.incarnation)
+            || self.agent.incarnation_of(peer.node) == Some(peer.incarnation)
+    }
+
     /// Whether the cluster records the keys of its hosts, as far as this node knows.
     pub(super) fn hosts_have_keys(&self) -> bool {
         self.recorded_key(self.id()).is_some()

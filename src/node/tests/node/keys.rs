@@ -73,8 +73,30 @@ fn member_keeps_the_key_that_it_announced_first() {
         let message = Message { cluster: of, from, incarnation, body: Body::Join(Box::new(spec)) };
         let invited = Credentials { invited_by: Some(key_of(leader)), ..with_key(proved) };
         let out = effects(&mut cluster, leader, message, invited);
-        assert!(refusal(&out).is_some_and(|why| why.contains("another key")), "{:?}", out.answers);
+        let is_told = refusal(&out).is_some_and(|why| why.contains("another key"));
+        assert_eq!(is_told, proved == key_of(other), "{:?}", out.answers);
         assert!(out.writes.is_empty());
+    }
+}
+
+/// The answers would go to the member. It would end after a refusal, and forget its leader after a redirect.
+#[test]
+fn stranger_with_the_incarnation_of_a_member_causes_no_false_answer() {
+    let (mut cluster, leader, [victim, follower]) = Cluster::three();
+    let Identity { cluster: own, node: from, incarnation } = cluster.node(victim).identity();
+    let [new, old] = [Level::NEWEST, Level::RAISED].map(|level| config(victim, &[1]).host.announcing(level));
+    let invalid = HostSpec { address: "a".repeat(1_000), ..old.clone() };
+    assert!(invalid.validate().is_err());
+    let (none, other) = (ClusterId(0), ClusterId(own.0 ^ 1));
+    let requests =
+        [(own, &new), (none, &new), (other, &new), (other, &old), (own, &invalid), (none, &invalid)];
+    for (of, spec) in requests {
+        for (receiver, key) in [(leader, None), (leader, Some(STRANGER)), (follower, None)] {
+            let message =
+                Message { cluster: of, from, incarnation, body: Body::Join(Box::new(spec.clone())) };
+            let out = effects(&mut cluster, receiver, message, with_key(key));
+            assert!(out.answers.is_empty(), "n{receiver} got {spec:?} of {of:?}: {:?}", out.answers);
+        }
     }
 }
 

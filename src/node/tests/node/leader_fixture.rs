@@ -34,6 +34,9 @@ pub(crate) struct TestLeader {
     sent: Vec<(Time, NodeId, Body)>,
     /// Voters that were told to start an election at once.
     pub(crate) transfer_targets: Vec<NodeId>,
+    pub(crate) events: Vec<Event>,
+    /// The hosts that answer heartbeats, but get no entries.
+    pub(crate) stalled: BTreeSet<u64>,
     replies: Vec<(u64, Reply)>,
     tickets: u64,
     heartbeats: BTreeMap<u64, u64>,
@@ -138,10 +141,12 @@ impl Setup {
             appended: BTreeMap::new(),
             silent,
             ack_max,
+            stalled: BTreeSet::new(),
             acked: BTreeMap::new(),
             inputs: VecDeque::new(),
             sent: Vec::new(),
             transfer_targets: Vec::new(),
+            events: Vec::new(),
             replies: Vec::new(),
             tickets: 0,
             heartbeats: BTreeMap::new(),
@@ -235,6 +240,7 @@ impl TestLeader {
             }
         }
         self.sent.extend(out.answers.into_iter().map(|(to, message)| (self.now, to.node, message.body)));
+        self.events.extend(out.events);
         self.replies.extend(out.replies.into_iter().map(|(ticket, reply)| (ticket.0, reply)));
     }
 
@@ -243,7 +249,8 @@ impl TestLeader {
         if message.msg_type == MessageType::MsgTimeoutNow {
             self.transfer_targets.push(to);
         }
-        if self.silent.contains(&to.0) {
+        let is_lost = message.msg_type == MessageType::MsgAppend && self.stalled.contains(&to.0);
+        if is_lost || self.silent.contains(&to.0) {
             return;
         }
         let kind = match message.msg_type {

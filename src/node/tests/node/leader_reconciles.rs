@@ -298,3 +298,70 @@ fn leader_tries_at_most_8_learners_at_a_time() {
     let leader = leader_with_stuck_workers(13, &(4..=13).collect::<Vec<_>>(), SECOND * 700);
     assert_eq!(leader.proposals().iter().filter(|it| it.starts_with("learner")).count(), 8);
 }
+
+/// A leader of `voters` voters, of which the `stalled` ones get no entries from now on.
+fn leader_with_stalled_voters(voters: u64, hosts: u64, stalled: &[u64]) -> TestLeader {
+    let mut setup = Setup::new(&(1..=voters).collect::<Vec<_>>(), hosts);
+    setup.settings.voters_max = voters;
+    let mut leader = setup.lead();
+    leader.stalled = stalled.iter().copied().collect();
+    leader.run_with_heartbeats(SECOND * 3, &(2..=hosts).collect::<Vec<_>>());
+    leader
+}
+
+fn stuck_hosts(leader: &TestLeader) -> Vec<u64> {
+    let stuck = |event: &Event| match event {
+        Event::ReplicaStuck { node, .. } => Some(node.0),
+        _ => None,
+    };
+    leader.events.iter().filter_map(stuck).collect()
+}
+
+#[test]
+fn leader_warns_once_about_a_stuck_learner_and_not_about_a_lost_voter() {
+    let mut leader = leader_with_stuck_workers(4, &[4], SECOND * 55);
+    assert_eq!(stuck_hosts(&leader), [0; 0]);
+    leader.run_with_heartbeats(SECOND * 150, &[2, 4]);
+    assert_eq!(stuck_hosts(&leader), [4]);
+}
+
+#[test]
+fn voter_that_stores_no_entries_is_replaced() {
+    let mut leader = leader_with_stalled_voters(3, 4, &[2]);
+    leader
+        .write(Write::CordonHost { node: NodeId(3), cordoned: true, reason: String::new() })
+        .unwrap()
+        .unwrap();
+    leader.run_with_heartbeats(SECOND * 55, &[2, 3, 4]);
+    assert_eq!(leader.proposed("learner 4"), 0);
+    leader.run_with_heartbeats(SECOND * 150, &[2, 3, 4]);
+    assert_eq!(leader.node.membership().voters, nodes(&[1, 3, 4]), "{:?}", leader.proposals());
+    assert_eq!((leader.proposed("learner 2"), stuck_hosts(&leader)), (0, vec![2]));
+}
+
+/// With 1, 2 and 3 as voters, nothing would ever be committed again.
+#[test]
+fn voters_do_not_shrink_to_those_that_store_no_entries() {
+    let mut leader = leader_with_stalled_voters(5, 5, &[2, 3]);
+    leader.write(Write::RemoveHost { node: NodeId(5) }).unwrap().unwrap();
+    leader.run_with_heartbeats(SECOND * 55, &[2, 3, 4, 5]);
+    assert_eq!(leader.node.membership().voters.len(), 5, "{:?}", leader.proposals());
+    leader.run_with_heartbeats(SECOND * 10, &[2, 3, 4, 5]);
+    assert_eq!(leader.node.membership().voters, nodes(&[1, 2, 4]), "{:?}", leader.proposals());
+    assert!(!leader.state().hosts.contains_key(&NodeId(5)));
+}
+
+#[test]
+fn leaving_leader_does_not_wait_for_a_successor_that_stores_no_entries() {
+    let mut leader = leader_with_stalled_voters(3, 3, &[2]);
+    leader.write(Write::RemoveHost { node: NodeId(1) }).unwrap().unwrap();
+    for _ in 0..10 {
+        leader.run_with_heartbeats(SECOND, &[2, 3]);
+        leader
+            .write(Write::CordonHost { node: NodeId(3), cordoned: false, reason: String::new() })
+            .unwrap()
+            .unwrap();
+    }
+    leader.run_with_heartbeats(SECOND * 55, &[2, 3]);
+    assert_eq!(leader.transfer_targets.first(), Some(&NodeId(3)));
+}

@@ -92,6 +92,25 @@ pub(super) fn stuck_learners(scenario: &mut Scenario, rng: &mut Rng) {
     scenario.faults.push(Fault { node, messages, lasts: Spread::millis(150_000, 200_000), ..hold });
 }
 
+/// Voters that are lost or leave, while one or two other hosts get only small messages for minutes.
+pub(super) fn stalled_replicas(scenario: &mut Scenario, rng: &mut Rng) {
+    stuck_learners(scenario, rng);
+    let hold = scenario.faults.pop().expect("the last fault holds messages");
+    scenario.faults.pop().expect("the fault before it reboots voters");
+    (scenario.cluster.voters, scenario.cluster.workers) = (5, rng.between(0, 2));
+    let last = 5 + scenario.cluster.workers;
+    let at = Some(Duration::from_secs(rng.between(0, 10)));
+    let nodes = if last > 5 && rng.ratio(1, 2) { vec![last] } else { vec![2, rng.between(2, 4)] };
+    scenario.faults.extend(nodes.into_iter().map(|node| Fault { node: Some(node), at, ..hold.clone() }));
+    let long = Spread::millis(150_000, 200_000);
+    let (kind, count) =
+        if last > 5 { (FaultKind::HostReboot, last - 5) } else { (FaultKind::MemberRemove, 1) };
+    for node in (6 - count)..=5 {
+        let fault = Fault::new(kind, When::At(Duration::from_secs(rng.between(15, 25))));
+        scenario.faults.push(Fault { node: Some(node), lasts: long, ..fault });
+    }
+}
+
 /// Membership changes and partitions.
 pub(super) fn members(scenario: &mut Scenario, rng: &mut Rng) {
     if rng.ratio(1, 2) {

@@ -86,6 +86,7 @@ pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
         93 => hosts::hanging_stops(scenario, rng),
         94..96 => consensus::failed_transfers(scenario, rng),
         96 => consensus::stuck_learners(scenario, rng),
+        97 => consensus::stalled_replicas(scenario, rng),
         _ => {}
     }
     if scenario.run.downtime_max == Duration::ZERO && rng.ratio(1, 4) {

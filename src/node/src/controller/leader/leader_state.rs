@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::learners::Learners;
 use super::leases::{Leases, PendingHeartbeat};
+use super::replicas::Replicas;
 use super::stops::Stops;
 use super::survey::Survey;
 use crate::context::{Context, Requester};
@@ -42,7 +42,7 @@ pub(crate) struct LeaderState {
     pub(crate) room_tries: usize,
     /// None while no VM waits for room.
     pub(crate) stops: Option<Stops>,
-    pub(crate) learners: Learners,
+    pub(crate) replicas: Replicas,
 }
 
 /// A command in the log, and what happens when it is applied.
@@ -109,7 +109,7 @@ checkpointed! {
     message!(LeaderState {
         1 term, 2 leases, 3 reads, 4 proposals, 5 pending_tasks, 6 retries, 7 hosts_to_wake,
         8 maintenance_due, 9 secrets_wait, 10 maintain_at, 11 survey, 12 make_room_at, 13 room_tries,
-        14 stops, 15 learners
+        14 stops, 15 replicas
     });
     message!(Proposal { 1 index, 2 purpose });
     one_of!(Purpose { 1 Client(write), 2 Task(task) });
@@ -158,7 +158,7 @@ impl LeaderState {
             make_room_at: now,
             room_tries: 0,
             stops: None,
-            learners: Learners::default(),
+            replicas: Replicas::default(),
         }
     }
 

@@ -201,10 +201,6 @@ impl Leader<'_> {
     }
 
     fn change_voters(&mut self, ctx: &mut Context<'_>) {
-        // A new voter must be able to open secrets when it leads.
-        if self.consensus.change_pending() || self.leader_state.pending_tasks.contains(&Task::ShareKeyring) {
-            return;
-        }
         let keyring = &self.state.keyring;
         let can_open = |node| keyring.newest == 0 || keyring.is_readable_by(node);
         let (last, membership) = (self.consensus.last_index(), self.consensus.log().membership());
@@ -219,11 +215,16 @@ impl Leader<'_> {
                 caught_up: can_open(*node)
                     && progress.is_some_and(|p| p.matched + LAG_MAX >= last && p.matched >= needed),
                 reachable: *node == ctx.id() || progress.is_some_and(|p| p.recent_active),
+                stalled: false,
                 stuck: false,
             }
         };
         let mut candidates: Vec<_> = self.state.hosts.iter().map(candidate).collect();
-        self.leader_state.learners.mark_stuck(&mut candidates, &membership.learners, ctx.now.boot);
+        self.leader_state.replicas.mark(&mut candidates, self.consensus, ctx);
+        // A new voter must be able to open secrets when it leads.
+        if self.consensus.change_pending() || self.leader_state.pending_tasks.contains(&Task::ShareKeyring) {
+            return;
+        }
         // During an upgrade, a voter can be elected before it has its copy of the key for secrets. Only a leader
         // with a copy can hand out further ones.
         if !can_open(ctx.id())

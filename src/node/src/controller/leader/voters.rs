@@ -21,8 +21,17 @@ pub(crate) struct Candidate {
     pub(crate) caught_up: bool,
     /// It has answered the leader within the last election timeout, or is the leader.
     pub(crate) reachable: bool,
-    /// It is a learner, and has not caught up for a long time.
+    /// It lacks committed entries, and stores none at the moment.
+    pub(crate) stalled: bool,
+    /// It is a voter or a learner, and has not caught up for a long time.
     pub(crate) stuck: bool,
+}
+
+impl Candidate {
+    /// Whether its vote would help to commit entries.
+    pub(super) fn can_commit(&self) -> bool {
+        self.reachable && !self.stalled
+    }
 }
 
 /// A step towards the target voters.
@@ -40,7 +49,7 @@ pub(crate) enum Step {
 /// 3. The joint change is left.
 ///
 /// A joint change that no majority of the new voters can commit would never end. Therefore it
-/// begins only while the leader reaches such a majority.
+/// begins only while such a majority answers the leader and stores its entries.
 pub(crate) fn next_step(
     leader: NodeId,
     membership: &Membership,
@@ -50,7 +59,7 @@ pub(crate) fn next_step(
     if !membership.voters_outgoing.is_empty() {
         return Some(Step::Change(ConfChangeV2::default()));
     }
-    let target = target_voters(leader, membership, members, voters_max);
+    let target = next_voters(leader, membership, members, voters_max);
     if !target.is_empty()
         && !target.contains(&leader)
         && let Some(successor) = successor(membership, members, &target)
@@ -87,21 +96,40 @@ pub(crate) fn next_step(
         return None;
     }
     let new_voters: Vec<_> = voters.iter().filter(|node| stays(node)).chain(&added).collect();
-    let reachable = new_voters.iter().filter(|node| is_reachable(node)).count();
+    let working = new_voters.iter().filter(|node| member(node).is_some_and(Candidate::can_commit)).count();
     let removed = voters.iter().chain(&membership.learners).filter(|node| !stays(node));
     let additions = added.iter().map(|node| change(ConfChangeType::AddNode, *node));
     let removals = removed.map(|node| change(ConfChangeType::RemoveNode, *node));
     let changes: Vec<_> = additions.chain(removals).collect();
-    if changes.is_empty() || 2 * reachable <= new_voters.len() {
+    if changes.is_empty() || 2 * working <= new_voters.len() {
         return None;
     }
     let transition = ConfChangeTransition::Explicit;
     Some(Step::Change(ConfChangeV2 { transition, changes: changes.into(), ..Default::default() }))
 }
 
+/// The voters after the next change. A stuck learner does not hold up the other learners.
+fn next_voters(
+    leader: NodeId,
+    membership: &Membership,
+    members: &[Candidate],
+    voters_max: u64,
+) -> Vec<NodeId> {
+    let target = target_voters(leader, membership, members, voters_max);
+    let votes = |node: &NodeId| membership.voters.contains(node);
+    if !members.iter().any(|member| member.stuck && !votes(&member.node) && target.contains(&member.node)) {
+        return target;
+    }
+    let can_vote = |it: &&Candidate| votes(&it.node) || (membership.learners.contains(&it.node) && !it.stuck);
+    let others: Vec<_> = members.iter().filter(can_vote).copied().collect();
+    let without = target_voters(leader, membership, &others, voters_max);
+    let is_gain = without.len() >= membership.voters.len() && !without.iter().all(votes);
+    if is_gain { without } else { target }
+}
+
 /// The members that should vote: an odd number, at most `voters_max`. Available voters come first,
-/// then available learners, then other available members, then stuck learners. Lost voters are kept
-/// only if the number would be too small without them.
+/// then available learners, then other available members, then stuck learners. Stuck and lost voters
+/// are kept only if the number would be too small without them.
 fn target_voters(
     leader: NodeId,
     membership: &Membership,
@@ -114,10 +142,10 @@ fn target_voters(
         let votes = membership.voters.contains(&member.node);
         let learns = membership.learners.contains(&member.node);
         match (member.available || member.node == leader, votes, learns) {
-            (true, true, _) => Some(0),
+            (true, true, _) if !member.stuck => Some(0),
+            (_, true, _) => Some(if member.reachable { 5 } else { 6 }),
             (true, _, true) => Some(if member.stuck { 3 } else { 1 }),
             (true, ..) => Some(if membership.learners.len() < LEARNERS_MAX { 2 } else { 4 }),
-            (false, true, _) => Some(5),
             // It could not catch up. Fewer voters are better.
             (false, ..) => None,
         }
@@ -155,7 +183,15 @@ mod tests {
 
     fn member(node: u64, available: bool) -> Candidate {
         let (caught_up, reachable) = (available, available);
-        Candidate { node: NodeId(node), available, leaving: false, caught_up, reachable, stuck: false }
+        Candidate {
+            node: NodeId(node),
+            available,
+            leaving: false,
+            caught_up,
+            reachable,
+            stalled: false,
+            stuck: false,
+        }
     }
 
     fn membership(voters: &[u64], learners: &[u64]) -> Membership {
@@ -284,6 +320,35 @@ mod tests {
         let mut leaving = [member(1, true), member(2, true), member(3, true), member(4, true)];
         (leaving[1].reachable, leaving[2].leaving) = (false, true);
         assert_eq!(step(1, &voters, &leaving, 3), "AddNode 4, RemoveNode 3", "a leaving voter goes anyway");
+    }
+
+    fn stuck(node: u64) -> Candidate {
+        Candidate { caught_up: false, stalled: true, stuck: true, ..member(node, true) }
+    }
+
+    #[test]
+    fn stuck_learner_holds_up_no_other_learner() {
+        let mut members = [member(1, true), member(2, true), member(3, true), member(4, true), stuck(5)];
+        let three = membership(&[1, 2, 3], &[4, 5]);
+        assert_eq!(step(1, &three, &members, 5), "nothing", "a fourth voter is no gain");
+        let one = membership(&[1], &[2, 3, 4, 5]);
+        assert_eq!(step(1, &one, &members, 5), "AddNode 2, AddNode 3, RemoveNode 4, RemoveNode 5");
+        members[2] = member(3, false);
+        assert_eq!(step(1, &three, &members, 5), "AddNode 4, RemoveNode 3, RemoveNode 5");
+    }
+
+    #[test]
+    fn stuck_learner_does_not_reduce_the_voters() {
+        let members =
+            [member(1, true), member(2, true), Candidate { leaving: true, ..member(3, true) }, stuck(4)];
+        assert_eq!(step(1, &membership(&[1, 2, 3], &[4]), &members, 5), "nothing");
+    }
+
+    #[test]
+    fn voter_that_answers_is_the_last_to_be_replaced() {
+        let mut members = [1, 2, 3, 4, 5, 6].map(|node| member(node, ![4, 5].contains(&node)));
+        members[4].reachable = true;
+        assert_eq!(step(1, &membership(&[1, 2, 3, 4, 5], &[6]), &members, 5), "AddNode 6, RemoveNode 4");
     }
 
     #[test]

@@ -24,6 +24,7 @@ impl Cluster {
             Event::MembershipChanged { voters, outgoing, learners } => {
                 format!("changed members voters={voters:?} outgoing={outgoing:?} learners={learners:?}")
             }
+            Event::ReplicaStuck { node, .. } => format!("reported the stuck replica {node}"),
             Event::HostLost { node } => format!("marked {node} lost"),
             Event::DiskSpace { is_low, .. } => format!("low on disk space: {is_low}"),
             Event::LeaseExpired => "lease expired".to_owned(),

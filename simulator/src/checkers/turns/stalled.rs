@@ -24,8 +24,9 @@ pub(super) struct Stalled {
     /// For each available replica that lacks committed entries: its last entry, and since when.
     behind: BTreeMap<NodeId, (u64, Time)>,
     warned: BTreeSet<NodeId>,
-    /// The members, and since when a learner could replace one of the voters.
-    replaceable: Option<(Membership, Time)>,
+    /// The members, the number of stalled learners, and since when a learner could replace one of the voters.
+    /// The leader may wait for each further stalled learner.
+    replaceable: Option<(Membership, usize, Time)>,
 }
 
 impl Stalled {
@@ -47,6 +48,7 @@ impl Stalled {
         for event in turn.events {
             if let Event::ReplicaStuck { node, .. } = event {
                 self.warned.insert(*node);
+                self.replaceable = None;
             }
         }
         let (group, commit) = (turn.node.membership(), turn.node.consensus().commit);
@@ -85,9 +87,11 @@ impl Stalled {
         let learner = group.learners.iter().find(|node| works(node) && is_near(**node)).filter(|_| {
             group.voters.iter().any(is_useless) && group.voters.iter().all(|it| works(&it) || is_useless(it))
         });
-        self.replaceable.take_if(|(known, _)| learner.is_none() || known != group);
+        let stalled = group.learners.iter().filter(|node| self.is_known(**node, turn.now)).count();
+        self.replaceable
+            .take_if(|(known, count, _)| learner.is_none() || known != group || *count != stalled);
         let Some(learner) = learner else { return Ok(()) };
-        let (_, since) = self.replaceable.get_or_insert_with(|| (group.clone(), turn.now));
+        let (.., since) = self.replaceable.get_or_insert_with(|| (group.clone(), stalled, turn.now));
         if turn.now.since(*since) > WAIT_MAX {
             return turn.wrong("timing", format!("does not let the learner {} replace a voter", learner.0));
         }

@@ -62,6 +62,10 @@ impl Join {
         let too_old = (is_valid && self.level < before.level).then_some(before.level);
         let may = is_valid && too_old.is_none() && self.has_credentials(before);
         match answers.collect::<Vec<_>>()[..] {
+            [] if self.is_forged(before) => {
+                rules(&[(leader.states.len() > 1, "records a node without the key of its ID")])
+            }
+            _ if self.is_forged(before) => Err("sends a member the answer to a stranger's request to join"),
             [(_, Body::Joined { members })] => {
                 let is_shown = |state: &State| {
                     self.is_recorded(before, state) && *members == hosts::directory(state, leader.id())
@@ -79,6 +83,12 @@ impl Join {
             _ => Err("does not answer a joining node exactly once"),
         }
         .map(|()| may)
+    }
+
+    /// Whether a stranger has the ID and the incarnation of a member.
+    fn is_forged(&self, state: &State) -> bool {
+        let member = hosts::member(state, self.node).filter(|host| host.incarnation == self.incarnation);
+        member.and_then(|host| host.spec.key()).is_some_and(|key| self.credentials.key != Some(key))
     }
 
     fn is_within_limits(&self) -> bool {

@@ -98,16 +98,21 @@ pub(super) fn stalled_replicas(scenario: &mut Scenario, rng: &mut Rng) {
     let hold = scenario.faults.pop().expect("the last fault holds messages");
     scenario.faults.pop().expect("the fault before it reboots voters");
     (scenario.cluster.voters, scenario.cluster.workers) = (5, rng.between(0, 2));
+    let long = Spread::millis(180_000, 200_000);
     let last = 5 + scenario.cluster.workers;
     let at = Some(Duration::from_secs(rng.between(0, 10)));
-    let nodes = if last > 5 && rng.ratio(1, 2) { vec![last] } else { vec![2, rng.between(2, 4)] };
-    scenario.faults.extend(nodes.into_iter().map(|node| Fault { node: Some(node), at, ..hold.clone() }));
-    let long = Spread::millis(150_000, 200_000);
+    let nodes = if last == 7 { vec![last] } else { vec![2, rng.between(2, 4)] };
+    scenario.faults.extend(nodes.into_iter().map(|node| Fault {
+        node: Some(node),
+        at,
+        lasts: long,
+        ..hold.clone()
+    }));
     let (kind, count) =
         if last > 5 { (FaultKind::HostReboot, last - 5) } else { (FaultKind::MemberRemove, 1) };
     for node in (6 - count)..=5 {
         let fault = Fault::new(kind, When::At(Duration::from_secs(rng.between(15, 25))));
-        scenario.faults.push(Fault { node: Some(node), lasts: long, ..fault });
+        scenario.faults.push(Fault { node: Some(node), lasts: long, ..fault }.normalized());
     }
 }
 

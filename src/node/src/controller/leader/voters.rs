@@ -108,7 +108,7 @@ pub(crate) fn next_step(
     Some(Step::Change(ConfChangeV2 { transition, changes: changes.into(), ..Default::default() }))
 }
 
-/// The voters after the next change. A stuck learner does not hold up the other learners.
+/// The voters after the next change. A stuck learner holds up no change that works without it.
 fn next_voters(
     leader: NodeId,
     membership: &Membership,
@@ -123,7 +123,11 @@ fn next_voters(
     let can_vote = |it: &&Candidate| votes(&it.node) || (membership.learners.contains(&it.node) && !it.stuck);
     let others: Vec<_> = members.iter().filter(can_vote).copied().collect();
     let without = target_voters(leader, membership, &others, voters_max);
-    let is_gain = without.len() >= membership.voters.len() && !without.iter().all(votes);
+    let is_same = without.len() == membership.voters.len() && without.iter().all(votes);
+    let mut dropped = members.iter().filter(|member| votes(&member.node) && !without.contains(&member.node));
+    let is_enough = without.len() >= membership.voters.len().min(target.len())
+        || dropped.all(|member| member.leaving && !member.available);
+    let is_gain = is_enough && !is_same;
     if is_gain { without } else { target }
 }
 
@@ -342,6 +346,21 @@ mod tests {
         let members =
             [member(1, true), member(2, true), Candidate { leaving: true, ..member(3, true) }, stuck(4)];
         assert_eq!(step(1, &membership(&[1, 2, 3], &[4]), &members, 5), "nothing");
+    }
+
+    #[test]
+    fn stuck_learner_keeps_no_useless_voter_from_leaving() {
+        let leaving = |node, available| Candidate { leaving: true, ..member(node, available) };
+        let [one, two] = [1, 2].map(|node| member(node, true));
+        let dead =
+            [one, two, member(3, true), leaving(4, false), leaving(5, false), member(6, true), stuck(7)];
+        let removals = "RemoveNode 4, RemoveNode 5, RemoveNode 6";
+        assert_eq!(
+            step(1, &membership(&[1, 2, 3, 4, 5], &[6, 7]), &dead, 5),
+            format!("{removals}, RemoveNode 7")
+        );
+        let surplus = [one, two, stuck(3), leaving(4, true), leaving(5, true), stuck(6)];
+        assert_eq!(step(1, &membership(&[1, 2, 3, 4, 5], &[6]), &surplus, 5), removals);
     }
 
     #[test]

@@ -94,7 +94,9 @@ pub(super) fn stuck_learners(scenario: &mut Scenario, rng: &mut Rng) {
 
 /// Voters that are lost or leave, while one or two other hosts get only small messages for minutes.
 pub(super) fn stalled_replicas(scenario: &mut Scenario, rng: &mut Rng) {
+    let drawn = scenario.workload.clone();
     stuck_learners(scenario, rng);
+    (scenario.workload, scenario.workload.operations_per_second) = (drawn, 1);
     let hold = scenario.faults.pop().expect("the last fault holds messages");
     scenario.faults.pop().expect("the fault before it reboots voters");
     (scenario.cluster.voters, scenario.cluster.workers) = (5, rng.between(0, 2));

@@ -94,28 +94,22 @@ pub(super) fn stuck_learners(scenario: &mut Scenario, rng: &mut Rng) {
 
 /// Voters that are lost or leave, while one or two other hosts get only small messages for minutes.
 pub(super) fn stalled_replicas(scenario: &mut Scenario, rng: &mut Rng) {
-    let drawn = scenario.workload.clone();
-    stuck_learners(scenario, rng);
-    (scenario.workload, scenario.workload.operations_per_second) = (drawn, 1);
-    let hold = scenario.faults.pop().expect("the last fault holds messages");
-    scenario.faults.pop().expect("the fault before it reboots voters");
-    (scenario.cluster.voters, scenario.cluster.workers) = (5, rng.between(0, 2));
-    let long = Spread::millis(180_000, 200_000);
-    let last = 5 + scenario.cluster.workers;
-    let at = Some(Duration::from_secs(rng.between(0, 10)));
-    let nodes = if last == 7 { vec![last] } else { vec![2, rng.between(2, 4)] };
-    scenario.faults.extend(nodes.into_iter().map(|node| Fault {
-        node: Some(node),
-        at,
-        lasts: long,
-        ..hold.clone()
-    }));
-    let (kind, count) =
-        if last > 5 { (FaultKind::HostReboot, last - 5) } else { (FaultKind::MemberRemove, 1) };
-    for node in (6 - count)..=5 {
-        let fault = Fault::new(kind, When::At(Duration::from_secs(rng.between(15, 25))));
-        scenario.faults.push(Fault { node: Some(node), lasts: long, ..fault }.normalized());
-    }
+    let workers = rng.between(0, 2);
+    (scenario.cluster.voters, scenario.cluster.workers) = (5, workers);
+    (scenario.run.duration, scenario.workload.operations_per_second) = (Duration::from_secs(200), 1);
+    let (stalled, gone) = match workers {
+        0 => (vec![2, rng.between(2, 4)], vec![(FaultKind::MemberRemove, 5)]),
+        1 => (vec![2, rng.between(2, 4)], vec![(FaultKind::HostReboot, 5)]),
+        _ => (vec![7], vec![(FaultKind::HostReboot, 4), (FaultKind::HostReboot, 5)]),
+    };
+    let fault = |kind, node, at| {
+        let fault = Fault::new(kind, When::At(Duration::from_secs(at)));
+        Fault { node: Some(node), lasts: Spread::millis(180_000, 200_000), ..fault }.normalized()
+    };
+    let (messages, at) = (vec!["append".to_owned(), "snapshot-chunk".to_owned()], rng.between(0, 10));
+    let hold = |node| Fault { messages: messages.clone(), ..fault(FaultKind::Hold, node, at) };
+    scenario.faults = stalled.into_iter().map(hold).collect();
+    scenario.faults.extend(gone.into_iter().map(|(kind, node)| fault(kind, node, rng.between(15, 25))));
 }
 
 /// Membership changes and partitions.

@@ -108,7 +108,7 @@ pub(crate) fn next_step(
     Some(Step::Change(ConfChangeV2 { transition, changes: changes.into(), ..Default::default() }))
 }
 
-/// The voters after the next change. A stuck learner holds up no change that works without it.
+/// The voters after the next change. Stuck learners are left out if enough voters remain.
 fn next_voters(
     leader: NodeId,
     membership: &Membership,

@@ -63,13 +63,15 @@ if [ -n "\$serve" ]; then
     /bin/busybox nc -ll -p 7 -e /bin/busybox cat &
     /bin/busybox nc -ll -p 11 -e /bin/busybox cat /proc/meminfo &
     /bin/dropbear -r /host_key
-elif [ -b /dev/vda ]; then
-    mib=\$((\$(/bin/busybox cat /sys/block/vda/size) / 2048))
-    (/bin/busybox dd if=/dev/zero of=/dev/vda bs=1M count=\$mib conv=fsync; echo "SMOKE-WRITTEN \$?") &
 fi
 # Opened before the guest reports that it is ready.
 exec 3</dev/input/event0
 echo "SMOKE-READY \$(/bin/busybox uname -r) \$(/bin/busybox cat /proc/sys/kernel/random/boot_id)"
+# Begins after that report, because a full disk pauses the guest.
+if [ -z "\$serve" ] && [ -b /dev/vda ]; then
+    mib=\$((\$(/bin/busybox cat /sys/block/vda/size) / 2048))
+    (/bin/busybox dd if=/dev/zero of=/dev/vda bs=1M count=\$mib conv=fsync; echo "SMOKE-WRITTEN \$?") &
+fi
 /bin/busybox dd of=/dev/null bs=24 count=1 <&3 2>/dev/null
 echo SMOKE-POWERBUTTON
 /bin/busybox poweroff -f

@@ -14,7 +14,7 @@ use blixard_tests::binary::blixard;
 
 use super::cluster::{Cluster, TIMEOUT};
 use super::guest_output::{build_guest, runs};
-use super::linux::{debian, payload};
+use super::linux::{LINUX_TIMEOUT, debian, payload};
 
 /// A shell script in the cluster's folder. Its `blixard` asks this member, and `$HOST` is [`host`].
 pub(crate) fn shell(cluster: &Cluster, member: u64, script: &str) -> Command {
@@ -41,7 +41,7 @@ pub(crate) fn host(cluster: &Cluster) -> &str {
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < 3 * TIMEOUT, "waited too long until {what}");
+        assert!(began.elapsed() < LINUX_TIMEOUT, "waited too long until {what}");
         thread::sleep(Duration::from_millis(200));
     }
 }

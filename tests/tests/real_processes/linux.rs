@@ -12,6 +12,9 @@ use super::cluster::{Cluster, TIMEOUT};
 use super::full_disk::SmallDisk;
 use super::guest_output::runs;
 
+/// The longest time for a boot or other work of Linux on an emulated CPU.
+pub(crate) const LINUX_TIMEOUT: Duration = TIMEOUT.saturating_mul(3);
+
 /// The folder with the kernel. Prints why and returns `None` if the kernel is missing.
 pub(crate) fn debian() -> Option<PathBuf> {
     // TARGET/tmp
@@ -73,9 +76,11 @@ async fn guest_on_a_full_disk_is_paused_and_sees_no_write_error() {
         return;
     }
     let other = cluster.folder().join("other");
-    fs::write(&other, vec![1; 300 << 20]).unwrap();
-    let payload = payload(&debian) + "disks = [{ volume = 'data', size = '400MiB' }]\n";
+    // Leaves less than 100 MiB beside the store. An emulated guest writes only a few MiB per second.
+    fs::write(&other, vec![1; 430 << 20]).unwrap();
+    let payload = payload(&debian) + "disks = [{ volume = 'data', size = '128MiB' }]\n";
     cluster.caller().create_and_start("debian", qemu_vm(&payload, 256)).await;
+    printed(&cluster, "SMOKE-READY").await;
     cluster.until_vms("it is paused", |vms| vms.iter().all(|vm| vm.phase == Phase::Paused)).await;
     fs::remove_file(other).unwrap();
     cluster.until_vms("it continues", |vms| vms.iter().all(|vm| vm.phase == Phase::Running)).await;
@@ -93,7 +98,7 @@ async fn printed(cluster: &Cluster, marker: &str) -> String {
         if text.contains(marker) {
             return text;
         }
-        assert!(began.elapsed() < TIMEOUT, "no {marker}, only {text:?}");
+        assert!(began.elapsed() < LINUX_TIMEOUT, "no {marker}, only {text:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

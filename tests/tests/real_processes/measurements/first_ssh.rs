@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::super::cluster::{Cluster, TIMEOUT};
 use super::super::guest_output::{record, runs};
 use super::super::guests::{host, sh, shell};
-use super::super::linux::{debian, tsc_khz};
+use super::super::linux::{LINUX_TIMEOUT, debian, tsc_khz};
 use super::{Spread, rounds};
 
 /// Time between two looks at a guest's output, and so the error of the measurement.
@@ -94,7 +94,7 @@ fn by_hand(cluster: &Cluster) -> Command {
 fn first_greeting(host: &str, began: Instant, output: impl Fn() -> Option<PathBuf>) -> io::Result<Duration> {
     let printed = || output().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     while !printed().contains("SMOKE-READY") {
-        if began.elapsed() > 3 * TIMEOUT {
+        if began.elapsed() > LINUX_TIMEOUT {
             return Err(io::Error::other(format!("the guest is not ready: {}", printed())));
         }
         std::thread::sleep(INTERVAL);

@@ -165,6 +165,11 @@ async fn stays_below_its_limit(connections: usize, attacks: &[Attack]) {
     }
     let mut calls = JoinSet::new();
     others.iter().for_each(|channel| attack(&mut calls, channel, attacks));
+    // Only a member may begin large messages.
+    let member = Tls::new(&KeyPair::open(cluster.data_dir(1)).unwrap()).unwrap();
+    let member = connect(member)(Address { at: address.clone(), key: None }).await.unwrap();
+    let as_member = attacks.iter().copied().filter(|(method, _)| method.starts_with("PeerService"));
+    attack(&mut calls, &member, &as_member.collect::<Vec<_>>());
     sleep(Duration::from_secs(2)).await;
     let caller = cluster.caller();
     let began = Instant::now();

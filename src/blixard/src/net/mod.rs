@@ -97,7 +97,11 @@ pub struct Peers {
 
 #[derive(Default)]
 struct Table {
+    /// The other members.
     book: AddressBook<String>,
+    /// The key of this node, if the directory lists it.
+    #[cfg(not(madsim))]
+    own_key: Option<Key>,
     links: BTreeMap<Route, Link>,
     dropped: u64,
     #[cfg(not(madsim))]
@@ -216,8 +220,9 @@ impl Peers {
     #[must_use]
     pub(crate) fn may_be_member(&self, key: Option<Key>) -> bool {
         let table = self.table();
-        let mut members = table.book.members().peekable();
-        members.peek().is_none() || members.any(|(_, address)| address.key.is_none() || address.key == key)
+        let others = table.book.members().map(|(_, address)| address.key);
+        let mut keys = others.chain(table.own_key.map(Some)).peekable();
+        keys.peek().is_none() || keys.any(|known| known.is_none() || known == key)
     }
 
     /// Records the new `HOST:PORT` of a member, found by discovery.
@@ -313,8 +318,12 @@ impl blixard_runtime::Network for Peers {
     }
 
     fn directory(&mut self, members: Vec<Member>) {
-        let others = members.into_iter().filter(|member| member.node != self.me);
         let mut table = self.table();
+        #[cfg(not(madsim))]
+        {
+            table.own_key = members.iter().find(|member| member.node == self.me).and_then(|own| own.key);
+        }
+        let others = members.into_iter().filter(|member| member.node != self.me);
         table.book.list(others.map(|member| {
             (member.node, member.incarnation, Address { at: member.address, key: member.key })
         }));
@@ -351,6 +360,18 @@ mod tests {
             [2, 4].map(|node| Member { key: Some(key), ..Member::at(NodeId(node), "a:1") }).into(),
         );
         assert_eq!(peers.member_with(key), Some(NodeId(4)));
+    }
+
+    #[cfg(not(madsim))]
+    #[test]
+    fn only_member_tells_strangers_from_members() {
+        let (mut peers, own, other) = (unconnected().0, Some(Key([1; 32])), Some(Key([2; 32])));
+        let accepted = |peers: &Peers| [own, other, None].map(|key| peers.may_be_member(key));
+        assert_eq!(accepted(&peers), [true; 3], "no member is known yet");
+        peers.directory(vec![Member::at(NodeId(1), "a:1")]);
+        assert_eq!(accepted(&peers), [true; 3], "the cluster has no keys yet");
+        peers.directory(vec![Member { key: own, ..Member::at(NodeId(1), "a:1") }]);
+        assert_eq!(accepted(&peers), [true, false, false]);
     }
 
     /// Peers whose connections the test must accept itself.

@@ -22,6 +22,8 @@ pub(super) struct DiskSpace {
     /// The size of each VM's volumes, and their recent growth.
     volumes: BTreeMap<VmName, (u64, u64)>,
     paused: BTreeSet<Run>,
+    /// The end of the lease after the last turn.
+    lease_end: Option<Time>,
 }
 
 /// Whether less than this percentage is free, and less than as many GiB.
@@ -43,6 +45,9 @@ impl Rule for DiskSpace {
     }
 
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
+        // A lease that begins in this turn may have come after the measurement.
+        let before = std::mem::replace(&mut self.lease_end, turn.node.lease_end());
+        let has_kept_lease = before > Some(turn.now) && self.lease_end.is_some();
         // With several measurements, it is not known which one has caused an order.
         let measurements = std::mem::take(&mut self.measurements);
         let Some([store, volumes]) = self.spaces.filter(|_| measurements < 2) else { return Ok(()) };
@@ -60,7 +65,7 @@ impl Rule for DiskSpace {
         let fills = |run: &&Run| self.fills(turn, **run, volumes) && turn.unchanged(**run).is_some();
         if measurements == 1
             && !acts
-            && turn.node.lease_end().is_some()
+            && has_kept_lease
             && let Some(run) = turn.running.iter().find(fills)
         {
             return turn.wrong_vm(

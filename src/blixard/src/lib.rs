@@ -16,6 +16,9 @@
 //!
 //! `tests/tests/architecture/modules.rs` has the order in which they may import each other.
 
+// The build for madsim leaves out the only users of some code. The normal build finds unused code.
+#![cfg_attr(madsim, allow(dead_code, unused_imports))]
+
 mod api;
 // Needs a real runtime, real signals and a real network.
 #[cfg(not(madsim))]

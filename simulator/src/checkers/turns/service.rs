@@ -1,5 +1,5 @@
 //! Service: a leader asks for a confirmation as soon as a read or a heartbeat needs one. It refuses a lease only to a
-//! host that does not get its answers.
+//! host that does not get its answers, or if that lease has ended already.
 //!
 //! While a confirmation is open, each Raft heartbeat has a context. So the messages show when none is open.
 
@@ -45,10 +45,11 @@ struct Arrived {
     assignments: Revision,
 }
 
-/// The newest heartbeat of a process, the answer that it confirms, and the newest answer.
+/// The newest heartbeat of a process, its arrival, the answer that it confirms, and the newest answer.
 #[derive(Debug, Default)]
 struct Numbers {
     sequence: u64,
+    arrived: Time,
     acknowledged: u64,
     answered: u64,
 }
@@ -115,6 +116,7 @@ impl Service {
         let is_new = nonce.sequence > numbers.sequence;
         if is_new {
             (numbers.sequence, numbers.acknowledged) = (nonce.sequence, *acknowledged);
+            numbers.arrived = turn.now;
         }
         let host = turn.node.state().and_then(|state| state.hosts.get(from));
         let has_key = host.is_some_and(|host| host.spec.key() == *key);
@@ -149,7 +151,10 @@ impl Service {
                 continue;
             }
             self.served.remove(&to);
-            if gets_answers && ack.level.is_none() && !turn.has_applied() && is_available(&to) {
+            // A lease begins before its heartbeat arrives.
+            let waited = turn.now.since(numbers.arrived);
+            let has_ended = turn.node.state().is_some_and(|state| waited > state.settings.lease_ttl);
+            if gets_answers && !has_ended && ack.level.is_none() && !turn.has_applied() && is_available(&to) {
                 turn.wrong("leases", format!("refused a lease to host {}, which gets its answers", to.0))?;
             }
         }

@@ -102,6 +102,7 @@ fn one_of_each() -> Vec<Body> {
         level: None,
         kill_grace: Duration::from_secs(2),
         volumes: Some(1),
+        wake: Some(NodeId(1)),
     };
     let status = Request::Read { read: Read::ClusterStatus, consistency: Default::default() };
     let transferring = Response::Transferring { to: NodeId(1) };

@@ -69,7 +69,8 @@ pub enum Body {
         /// The member directory.
         members: Vec<Member>,
     },
-    /// The leader's request for a heartbeat, because the host's assignments have changed.
+    /// A request for a heartbeat. The leader sends it when the host's assignments have changed. Other
+    /// members send it to a [lost host](HeartbeatAck::wake).
     WakeUp,
     /// A node's request to become a member. Members repeat it after each start.
     Join(Box<HostSpec>),
@@ -208,6 +209,9 @@ pub struct HeartbeatAck {
     /// The [hash](VolumeList::hash) of the volumes that the cluster has recorded for this host, 1 if it has
     /// recorded nothing yet. Absent below [`Level::VOLUMES`].
     pub volumes: Option<u64>,
+    /// A lost host that the receiver has to wake up. That host may know no other member than the receiver,
+    /// and only its old address. The connection tells it the new one.
+    pub wake: Option<NodeId>,
 }
 
 /// A VM that is assigned to a host.

@@ -10,6 +10,7 @@ use crate::member_channel;
 use crate::nodes::Nodes;
 use blixard::discovery::{Candidate, Discovery, Logged};
 use blixard_node::ids::{ClusterId, NodeId};
+use blixard_proto::v1;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
@@ -282,6 +283,33 @@ async fn worker_finds_its_leader_after_both_have_moved() {
     nodes.until_members(11, 2).await;
     nodes.start(2, 12, &["--discover", &format!("file:{}", file.display())]);
     nodes.until_members(12, 2).await;
+}
+
+#[tokio::test]
+async fn lost_host_finds_the_only_member_that_it_knows_at_a_new_address_without_discovery() {
+    let mut nodes = Nodes::new();
+    let peer = nodes.address(1);
+    nodes.start(1, 1, &[]);
+    nodes.start(2, 2, &["--peer", &peer]);
+    nodes.until_members(2, 2).await;
+    nodes.stop(2);
+    nodes.start(3, 3, &["--peer", &peer]);
+    nodes.start(4, 4, &["--peer", &peer]);
+    let is_follower = |member: &&v1::Member| member.role() == v1::Role::Voter && member.healthy;
+    nodes
+        .until_status(1, "two more voters", |status| status.members.iter().filter(is_follower).count() == 2)
+        .await;
+    // Host 2 knows neither of the hosts that can lead now.
+    nodes.stop(1);
+    nodes.until_status(3, "another leader", |status| status.leader > Some(1)).await;
+    nodes.start(1, 11, &[]);
+    // Until it has found the leader, host 1 asks all members.
+    nodes.until_members(11, 4).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    nodes.start(2, 2, &[]);
+    // The members wake up only hosts that were silent for 30 s.
+    tokio::time::sleep(Duration::from_secs(27)).await;
+    assert_ne!(nodes.until_members(2, 4).await.leader, Some(1));
 }
 
 fn next_invite(server: &str) -> String {

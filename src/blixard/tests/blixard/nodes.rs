@@ -113,19 +113,28 @@ impl Nodes {
 
     /// Waits until the member on `host` reports `count` members and a leader.
     pub(crate) async fn until_members(&self, host: u64, count: usize) -> v1::StatusResponse {
+        let has_all = |status: &v1::StatusResponse| status.members.len() == count && status.leader.is_some();
+        self.until_status(host, &format!("{count} members"), has_all).await
+    }
+
+    /// Waits until the member on `host` reports the `expected` status.
+    pub(crate) async fn until_status(
+        &self,
+        host: u64,
+        expected: &str,
+        is_expected: impl Fn(&v1::StatusResponse) -> bool,
+    ) -> v1::StatusResponse {
         let began = Instant::now();
         let mut last = None;
         while began.elapsed() < STEP_MAX {
             last = self.status(host).await.or(last);
-            if let Some(status) =
-                last.as_ref().filter(|status| status.members.len() == count && status.leader.is_some())
-            {
+            if let Some(status) = last.as_ref().filter(|status| is_expected(status)) {
                 return status.clone();
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let logs: String = (1..=3).map(|id| format!("---- node {id}\n{}", self.logged(id))).collect();
-        panic!("no {count} members in time; the last answer was {last:?}\n{logs}");
+        panic!("waited in vain for {expected}; the last answer was {last:?}\n{logs}");
     }
 
     pub(crate) async fn until_logged(&self, id: u64, text: &str) {

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::ids::{Incarnation, NodeId, Revision};
 use crate::key::Key;
 use crate::member::{self, Member, Peer};
+use crate::message::Body;
 
 impl Agent {
     /// The member directory.
@@ -42,6 +43,14 @@ impl Agent {
             self.record.members = members;
             self.write_record(ctx);
             ctx.out.directory = Some(self.record.members.clone());
+        }
+    }
+
+    /// Wakes up the host that the leader has named, so that it learns the address of this one.
+    pub(super) fn wake_lost_host(&self, lost: Option<NodeId>, ctx: &mut Context<'_>) {
+        let is_listed = |lost: &NodeId| self.record.members.iter().any(|member| member.node == *lost);
+        if let Some(lost) = lost.filter(|lost| *lost != ctx.id() && is_listed(lost)) {
+            ctx.send(lost, Body::WakeUp);
         }
     }
 

@@ -435,7 +435,7 @@ impl Agent {
         self.leader.take_if(|leader| *leader == node);
     }
 
-    /// Processes the leader's request for a heartbeat.
+    /// Processes a request for a heartbeat.
     pub(crate) fn woken_up(&mut self) {
         self.urgent = true;
         self.woken_up = true;
@@ -484,6 +484,7 @@ impl Agent {
         self.served = Some(now);
         self.tried.clear();
         self.replace_members(ack.members, ack.revision, ctx);
+        self.wake_lost_host(ack.wake, ctx);
         let has_spec = |new: &Assignment| {
             let old = self.vms.get(&new.run.vm).and_then(LocalVm::assignment);
             new.spec.is_some()

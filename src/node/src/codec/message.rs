@@ -75,7 +75,7 @@ message!(Heartbeat {
 });
 message!(HeartbeatAck {
     1 nonce, 2 sent, 3 ttl, 4 revision, 5 assignments as assignments, 6 members, 7 level as nonzero,
-    8 kill_grace as kill_grace, 9 volumes as nonzero
+    8 kill_grace as kill_grace, 9 volumes as nonzero, 10 wake
 });
 message!(Assignment { 1 run, 2 name, 3 generation, 4 wanted, 5 spec, 6 artifact, 7 purge, 8 ended, 9 has_left, 10 pinned, 11 has_volumes, 12 sends_to, 13 receives, 14 paused, 15 address, 16 continues });
 

@@ -498,6 +498,7 @@ fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
         level: option(level()),
         kill_grace: (1..u64::MAX).prop_map(Duration::from_nanos),
         volumes: option(1..=u64::MAX),
+        wake: option(node()),
     })
 }
 

@@ -253,6 +253,7 @@ fn acknowledgement_has_the_level_of_its_leader() {
         level,
         kill_grace: Settings::KILL_GRACE,
         volumes: None,
+        wake: None,
     };
     let bytes = |level| encode_message(&new(Body::HeartbeatAck(Box::new(ack(level)))));
     assert_eq!(bytes(Some(NEW)).len(), bytes(None).len() + 2, "the field takes two bytes");

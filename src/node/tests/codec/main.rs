@@ -297,6 +297,7 @@ fn reencode(assignments: Option<Vec<Assignment>>) -> Result<(), String> {
         level: None,
         kill_grace: Settings::KILL_GRACE,
         volumes: None,
+        wake: None,
     };
     let body = Body::HeartbeatAck(Box::new(ack));
     let message = Message { cluster: ClusterId(1), from: NodeId(2), incarnation: Incarnation(3), body };

@@ -242,6 +242,7 @@ impl TestAgent {
             level: Some(self.level),
             kill_grace: Settings::KILL_GRACE,
             volumes: None,
+            wake: None,
         }
     }
 

@@ -3,7 +3,7 @@
 use blixard_node::secrets::{Sealed, Secrets};
 
 use crate::agent_fixture::{
-    AT_ONCE, INSTANT, TTL, TestAgent, prepared, run, running, to_run, to_stop, uncertain,
+    AT_ONCE, HOST, INSTANT, TTL, TestAgent, prepared, run, running, to_run, to_stop, uncertain,
 };
 use crate::cluster::members;
 use crate::prelude::*;
@@ -439,4 +439,14 @@ fn host_reports_at_once_after_the_feature_level_has_risen() {
     agent.level = Level::NEWEST;
     agent.deliver(1, Body::WakeUp).run(AT_ONCE * 3);
     assert_eq!(agent.heartbeats.len(), 2);
+}
+
+#[test]
+fn host_wakes_up_the_lost_host_that_its_leader_names_if_that_is_another_member() {
+    for (lost, is_woken) in [(NodeId(3), true), (NodeId(99), false), (HOST, false)] {
+        let mut agent = TestAgent::with_first_heartbeat();
+        agent.acknowledge(1, HeartbeatAck { wake: Some(lost), ..agent.ack(&agent.last_heartbeat()) });
+        agent.sent.retain(|(_, body)| *body == Body::WakeUp);
+        assert_eq!(agent.sent, Vec::from_iter(is_woken.then_some((lost, Body::WakeUp))));
+    }
 }

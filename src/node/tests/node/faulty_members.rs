@@ -372,6 +372,7 @@ fn node_that_is_no_member_has_no_effect_on_members() {
         level,
         kill_grace: SECOND,
         volumes: Some(1),
+        wake: None,
     };
     let vote = eraftpb::Message { from: 9, term: before[0].0.term + 1, ..raft(MessageType::MsgRequestVote) };
     let bodies = [

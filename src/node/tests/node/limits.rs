@@ -153,6 +153,7 @@ fn assignments_and_reports_of_a_full_host_can_be_sent() {
         level: None,
         kill_grace: secs(2),
         volumes: Some(1),
+        wake: None,
     };
     let report = state.report_of(&"w".repeat(63), Phase::Failed);
     let longest = VmReport {

@@ -194,6 +194,7 @@ impl Play<'_> {
             kill_grace: self.kill_grace,
             level: Some(Level::NEWEST),
             volumes: Some(self.recorded.hash()),
+            wake: None,
         };
         self.turn(message(from, Body::HeartbeatAck(Box::new(ack))))
     }

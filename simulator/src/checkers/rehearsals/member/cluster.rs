@@ -137,6 +137,7 @@ impl Cluster {
             kill_grace: Settings::KILL_GRACE,
             level: Some(self.level),
             volumes: None,
+            wake: None,
         }
     }
 }

@@ -4,7 +4,7 @@ use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
 
 use super::{busy_vms, clear_others, fast_vms, reliable_network, repeat, set_election, stable_vms};
-use crate::scenario::{Among, Chance, FaultKind, Scenario, Spread, Storage, Trigger};
+use crate::scenario::{Among, Chance, Fault, FaultKind, Scenario, Spread, Storage, Trigger, When};
 
 /// VMs with new volumes on hosts that are lost soon after.
 pub(super) fn new_volumes(scenario: &mut Scenario, rng: &mut Rng) {
@@ -263,4 +263,24 @@ pub(super) fn filled_disks(scenario: &mut Scenario, rng: &mut Rng) {
     repeat(scenario, FaultKind::Crash, soon, Spread::millis(5, 500), Among::Any);
     let down = Spread::millis(3_000, 10_000);
     repeat(scenario, FaultKind::HostReboot, Spread::millis(5_000, 15_000), down, Among::Any);
+}
+
+/// Host 2 is away while new hosts join, host 3 is removed, and host 1 gets another address.
+pub(super) fn moved_members(scenario: &mut Scenario, rng: &mut Rng) {
+    scenario.faults.clear();
+    let cluster = &mut scenario.cluster;
+    (cluster.voters, cluster.workers, cluster.spares) = (3, 0, rng.between(2, 4));
+    // With old hosts, no address changes.
+    cluster.old_hosts = 0;
+    (scenario.run.warmup, scenario.run.duration) = (Duration::from_secs(10), Duration::from_secs(60));
+    scenario.workload.operations_per_second = 1;
+    let (often, seldom) = (Spread::millis(1_000, 3_000), Spread::millis(4_000, 8_000));
+    repeat(scenario, FaultKind::MemberAdd, often, often, Among::Any);
+    repeat(scenario, FaultKind::Reconfigure, seldom, Spread::millis(1_000, 6_000), Among::Any).node = Some(1);
+    let away = if rng.ratio(1, 2) { FaultKind::Isolate } else { FaultKind::HostReboot };
+    for (kind, node, at) in [(away, 2, 0), (FaultKind::MemberRemove, 3, rng.between(5, 30))] {
+        let fault = Fault::new(kind, When::At(Duration::from_secs(at)));
+        let lasts = Spread::millis(55_000, 60_000);
+        scenario.faults.push(Fault { node: Some(node), lasts, ..fault }.normalized());
+    }
 }

@@ -87,6 +87,7 @@ pub(super) fn apply(scenario: &mut Scenario, rng: &mut Rng) {
         94..96 => consensus::failed_transfers(scenario, rng),
         96 => consensus::stuck_learners(scenario, rng),
         97 => consensus::stalled_replicas(scenario, rng),
+        98 => hosts::moved_members(scenario, rng),
         _ => {}
     }
     if scenario.run.downtime_max == Duration::ZERO && rng.ratio(1, 4) {

@@ -35,6 +35,8 @@ const MEMBERS_EVERY: u64 = 16;
 /// The most hosts that learn of new members in one round of heartbeats. A thousand hosts would otherwise get
 /// a million entries at once for each host that joins.
 const TOLD_PER_ROUND: u64 = 64;
+/// The other members wake up a lost host after this silence. Until then, the leader's calls are enough for most.
+const WAKE_AFTER: Duration = Duration::from_secs(30);
 
 /// A heartbeat that is not answered yet.
 #[derive(Clone, Debug)]
@@ -313,8 +315,22 @@ impl Leases {
             level: (ctx.level() >= Level::RAISED).then_some(state.level),
             kill_grace: state.settings.kill_grace,
             volumes: (state.level >= Level::VOLUMES).then_some(host.volumes_hash),
+            wake: self.host_to_wake(node, nonce.sequence, state, now),
         };
         ctx.send(node, Body::HeartbeatAck(Box::new(ack)));
+    }
+
+    /// The lost host that `node` has to wake up after heartbeat `sequence`. Each member gets all of them in turn,
+    /// as seldom as the directory. So the traffic does not grow with the cluster.
+    fn host_to_wake(&self, node: NodeId, sequence: u64, state: &State, now: Time) -> Option<NodeId> {
+        let every = MEMBERS_EVERY.max(state.hosts.len() as u64);
+        if state.level < Level::WAKES_LOST || !sequence.is_multiple_of(every) {
+            return None;
+        }
+        let lost = state.hosts.iter().filter(|(_, host)| host.lost).map(|(lost, _)| *lost);
+        let silent: Vec<_> = lost.filter(|lost| self.silence(*lost, now) >= WAKE_AFTER).collect();
+        let turn = (sequence / every).wrapping_add(node.0).checked_rem(silent.len() as u64)?;
+        Some(silent[turn as usize])
     }
 
     /// Whether a lost host has confirmed that it receives answers. If not, it gets one to confirm.
@@ -453,6 +469,7 @@ fn answer_without_lease(
         level,
         kill_grace: Settings::KILL_GRACE,
         volumes: None,
+        wake: None,
     };
     ctx.send(node, Body::HeartbeatAck(Box::new(ack)));
 }

@@ -457,3 +457,26 @@ fn answer_for_an_earlier_process_does_not_cost_the_current_one_its_lease() {
         assert!(leader.ask(&heartbeat(sequence)).unwrap().ttl > Duration::ZERO, "heartbeat {sequence}");
     }
 }
+
+#[test]
+fn host_gets_each_long_lost_host_to_wake_up_in_turn() {
+    let named = |level, silence| {
+        let mut fixture = Fixture::with(false, level, Level::NEWEST);
+        let host = |node| {
+            let mut host = Host::new(HostSpec::default(), Incarnation(1), ASSIGNED);
+            host.lost = node > OTHER;
+            fixture.leases.watch(node, fixture.now);
+            (node, host)
+        };
+        let hosts = [HOST, OTHER, NodeId(4), NodeId(5)].map(host);
+        let mut state = State::new(ClusterId(1), Settings::default(), Revision(9));
+        state.level = level;
+        fixture.state = State::restore(state, hosts, [], []);
+        fixture.pass(silence);
+        let wake = |sequence| Some(fixture.ask(&heartbeat(sequence)).unwrap().wake?.0);
+        (1..=3 * MEMBERS_EVERY).filter_map(wake).collect::<Vec<_>>()
+    };
+    assert_eq!(named(Level::NEWEST, WAKE_AFTER), [5, 4, 5]);
+    assert_eq!(named(Level::NEWEST, Duration::from_secs(29)), []);
+    assert_eq!(named(Level(Level::WAKES_LOST.0 - 1), WAKE_AFTER), []);
+}

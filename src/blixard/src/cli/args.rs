@@ -419,10 +419,11 @@ pub(super) enum ClusterCommand {
     /// is valid for one host and one hour
     #[command(alias = "join")]
     Invite {
-        /// ID of the new node; it must be new in this cluster [default: the next one]
+        /// ID for a new host, or the ID of a member that cannot find its cluster [default: the next
+        /// unused ID]
         #[arg(value_name = "NODE", value_parser = node_id)]
         node: Option<NodeId>,
-        /// Address of the new node, for the printed command
+        /// Address of the invited host, for the printed command
         #[arg(long, value_name = "ADDR:PORT", env = "BLIXARD_BIND")]
         bind: Option<String>,
     },

@@ -154,7 +154,10 @@ async fn invite(
     let node = NodeId(invite.node);
     let bind = bind.unwrap_or("ADDR:PORT");
     let is_loopback = self::is_loopback(bind);
-    output.progress(&format!("Run this command on the new host, which becomes node {}:", node.0));
+    output.progress(&match member(&cluster, node) {
+        Some(_) => format!("Restart node {} with this invite, and keep its data directory:", node.0),
+        None => format!("Run this command on the new host, which becomes node {}:", node.0),
+    });
     output.progress(&format!("  blixard node --bind {bind} --join {}", invite.invite));
     let local = cluster.members.iter().filter(|member| !is_loopback && self::is_loopback(&member.address));
     for member in local {

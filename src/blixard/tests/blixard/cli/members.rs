@@ -50,6 +50,24 @@ fn invite_warns_of_members_that_other_machines_cannot_reach() {
 }
 
 #[test]
+fn invite_for_a_lost_member_says_that_it_keeps_its_data() {
+    let cli = TestCli::new();
+    cli.state(|state| state.statuses = [cluster(&[(2, false)])].into());
+    cli.show("cluster invite 2 --no-wait --bind 127.0.0.1:7002");
+    cli.check(&expect![[r#"
+        $ cluster invite 2 --no-wait --bind 127.0.0.1:7002
+        out: cluster 0000000000000000  term 0  leader node 1  revision 0  level 1  answered by node 1
+        out: 
+        out: NODE  ROLE    HEALTH   CONTACT  LAG  VMS  VCPUS  MEMORY     ADDRESS
+        out: 1     leader  healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7001
+        out: 2     voter   lost     0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7002
+        err: Restart node 2 with this invite, and keep its data directory:
+        err:   blixard node --bind 127.0.0.1:7002 --join blx1-invite-of-2
+        exit: 0
+    "#]]);
+}
+
+#[test]
 fn leave_warns_if_a_single_voter_remains() {
     let cli = TestCli::new();
     let both = cluster(&[(2, true), (3, false)]);

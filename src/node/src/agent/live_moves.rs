@@ -60,17 +60,22 @@ impl LocalVm {
         self.assignment().is_some_and(|assigned| assigned.sends_to.is_some())
     }
 
-    /// Whether all of a VM that this host receives is here. After a restart of the daemon, only the pause
-    /// in the hypervisor's list shows that.
-    fn has_arrived(&self) -> bool {
-        self.live_move.is_some() || self.paused.is_some()
+    /// Takes the pause of a VM that this host receives for its arrival. A list may show that pause before the
+    /// completion comes, and a restarted daemon gets no completion.
+    pub(super) fn note_arrival(&mut self, now: Time) {
+        if let VmState::Running(run) = self.state
+            && self.receives()
+            && self.paused.take().is_some()
+        {
+            self.live_move = Some(LiveMove::arrived(run, now));
+        }
     }
 
     /// Whether the agent has found an incomplete copy of a VM that it receives. The streams may have ended
     /// with the earlier daemon, so the move fails.
     pub(super) fn has_missed_arrival(&self) -> bool {
         let is_found = self.adopted_start().is_some() || matches!(self.state, VmState::Running(_));
-        is_found && self.receives() && !self.has_arrived()
+        is_found && self.receives() && self.live_move.is_none()
     }
 
     /// Why the VM could not be sent to its next host. Empty if there is no such reason.

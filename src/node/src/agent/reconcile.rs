@@ -82,6 +82,7 @@ impl Agent {
     pub(super) fn reconcile(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         for local in self.vms.values_mut() {
+            local.note_arrival(now);
             local.give_up_move(now);
             // A VM may have to wait for something else as well. A timer in the past would keep the node busy.
             local.retry_at.take_if(|at| *at <= now);

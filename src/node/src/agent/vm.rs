@@ -472,9 +472,7 @@ impl LocalVm {
             (VmState::Idle | VmState::Purging(_), Wanted::Running) => Phase::Pending,
             (_, Wanted::Running) if self.has_missed_arrival() => Phase::Failed,
             (VmState::Starting(..) | VmState::Unknown(_), Wanted::Running) => Phase::Starting,
-            (VmState::Running(_), Wanted::Running) if self.paused.is_some() && !assigned.receives => {
-                Phase::Paused
-            }
+            (VmState::Running(_), Wanted::Running) if self.paused.is_some() => Phase::Paused,
             (VmState::Running(_), Wanted::Running) => Phase::Running,
             (VmState::Stopping(..), Wanted::Running) => Phase::Stopping,
         };

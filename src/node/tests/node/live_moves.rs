@@ -205,6 +205,21 @@ fn received_vm_waits_for_its_assignment() {
 }
 
 #[test]
+fn vm_continues_at_once_if_only_a_list_has_shown_its_arrival() {
+    let receiving = || vec![Assignment { receives: true, ..to_run(1, 1) }];
+    let mut overtaken = TestAgent::with_lease();
+    overtaken.assign(receiving()).complete(prepared()).expect_requests(["prepare 1/1", "receive 1/1"]);
+    overtaken.set_running([paused()]);
+    let mut restarted = TestAgent::open();
+    restarted.set_running([paused()]).leader = Some(NodeId(1));
+    restarted.assign(receiving());
+    for mut agent in [overtaken, restarted] {
+        agent.run(secs(12)).expect_requests([]).expect_status(Phase::Running, "");
+        agent.assign(vec![to_run(1, 1)]).expect_requests(["resume 1/1"]).expect_status(Phase::Running, "");
+    }
+}
+
+#[test]
 fn restarted_agent_fails_a_move_that_has_not_arrived() {
     for (state, phase) in [(RunState::Starting, Phase::Failed), (RunState::Paused, Phase::Running)] {
         let mut agent = TestAgent::open();

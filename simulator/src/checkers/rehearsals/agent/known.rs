@@ -94,6 +94,8 @@ pub(super) struct Known {
     /// The starts of the assigned run that the hypervisor has confirmed.
     pub(super) starts: u32,
     pub(super) pause: Option<Cause>,
+    /// The run that a list has shown as paused since the last order.
+    pub(super) listed_pause: Option<Run>,
     pub(super) moving: Option<(Epoch, Transfer)>,
     pub(super) busy_until: Time,
     pub(super) writes: Writes,
@@ -129,6 +131,14 @@ impl Known {
     pub(super) fn must_restart(&self) -> Fact {
         let stops = self.told.as_ref().is_some_and(|told| spec(told).on_isolation == Some(Isolation::Stop));
         if stops { self.froze } else { Fact::No }
+    }
+
+    /// A VM that moves here is paused only when it is complete. So a list tells as much as the answer.
+    pub(super) fn infer_arrival(&mut self, now: Time) {
+        let run = self.assigned().filter(|told| told.receives).map(|told| told.run);
+        if let Some(run) = run.filter(|run| self.listed_pause == Some(*run)) {
+            self.moving.get_or_insert((run.epoch, Transfer::Over(now)));
+        }
     }
 
     pub(super) fn doubt(&mut self) {

@@ -105,6 +105,7 @@ impl Vm {
         if let Some((run, exit, fact)) = known.exit.take().filter(|(run, ..)| *run == new.run) {
             known.apply_policy(run, exit, fact, now);
         }
+        known.infer_arrival(now);
     }
 
     pub(super) fn lose_lease(&mut self) {
@@ -128,7 +129,7 @@ impl Vm {
                 if known.first_stop.is_none() { Fact::Yes } else { Fact::Maybe },
                 now,
             );
-            (known.pause, known.moving) = (None, None);
+            (known.pause, known.listed_pause, known.moving) = (None, None, None);
         }
     }
 
@@ -164,6 +165,10 @@ impl Vm {
         }
         known.ending.take_if(|_| is_newest && state.is_none());
         known.has_unlisted_exit &= !is_newest;
+        if is_newest && known.pending.is_none() && state != Some(RunState::Frozen) {
+            known.listed_pause = view.filter(|view| view.state == RunState::Paused).map(|view| view.run);
+            known.infer_arrival(now);
+        }
         if !is_newest || known.is_informed {
             return;
         }

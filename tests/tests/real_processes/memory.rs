@@ -167,7 +167,10 @@ async fn stays_below_its_limit(connections: usize, attacks: &[Attack]) {
     others.iter().for_each(|channel| attack(&mut calls, channel, attacks));
     // Only a member may begin large messages.
     let member = Tls::new(&KeyPair::open(cluster.data_dir(1)).unwrap()).unwrap();
-    let member = connect(member)(Address { at: address.clone(), key: None }).await.unwrap();
+    let began = Instant::now();
+    let member = connect(member)(Address { at: address.clone(), key: None }).await;
+    let member = member.expect("a member connects during the flood");
+    println!("a member has connected after {:?}", began.elapsed());
     let as_member = attacks.iter().copied().filter(|(method, _)| method.starts_with("PeerService"));
     attack(&mut calls, &member, &as_member.collect::<Vec<_>>());
     sleep(Duration::from_secs(2)).await;

@@ -4,13 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsStream;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::browsers::{Browsers, Visit};
 use super::connection::{Caller, Connection};
+use super::crowd::Accepted;
 use super::local_socket::LocalSocket;
 use super::packet_stream::{self, PacketStream};
 use super::slots::{Slot, Slots};
@@ -24,17 +23,15 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How long a caller may take to prove its key.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-type Accepted = Sender<io::Result<Connection>>;
-
-/// The connections of a daemon, until the result is dropped.
-pub(super) fn connections(
+/// Accepts the connections of a daemon until its server ends.
+pub(super) fn start(
     network: TcpListener,
     local: Option<LocalSocket>,
     tls: Tls,
     peers: Peers,
     runs: Option<StateDir>,
-) -> io::Result<ReceiverStream<io::Result<Connection>>> {
-    let (accepted, connections) = mpsc::channel(1);
+    accepted: Accepted,
+) -> io::Result<()> {
     if let Some(local) = local {
         let (listener, file) = local.into_parts()?;
         let (tls, peers, accepted) = (tls.clone(), peers.clone(), accepted.clone());
@@ -44,7 +41,7 @@ pub(super) fn connections(
         });
     }
     tokio::spawn(accept_from_network(network, tls, peers, runs, accepted));
-    Ok(ReceiverStream::new(connections))
+    Ok(())
 }
 
 async fn accept_local(listener: UnixListener, tls: Tls, peers: Peers, accepted: Accepted) {
@@ -66,7 +63,7 @@ async fn accept_local(listener: UnixListener, tls: Tls, peers: Peers, accepted: 
             if let Some(stream) = stream {
                 let connection = Connection::new(stream, Caller::LocalUser { uid, role });
                 let connection = connection.counted(peers.metrics().connected("local")).until(slot);
-                let _ = accepted.send(Ok(connection)).await;
+                accepted.pass_on(connection).await;
             }
             io::Result::Ok(())
         });
@@ -88,7 +85,7 @@ async fn accept_from_network(
         tokio::spawn(async move {
             match timeout(HANDSHAKE_MAX, identify(stream, &tls, &peers, slot)).await {
                 Ok(Ok(Identified::Browser(visit, browsers))) => browsers.admit(visit).await,
-                Ok(Ok(Identified::Requests(connection))) => drop(accepted.send(Ok(connection)).await),
+                Ok(Ok(Identified::Requests(connection))) => accepted.pass_on(connection).await,
                 Ok(Ok(Identified::Vm(stream))) => {
                     let ended = vm_stream::receive(stream, runs.as_ref()).await;
                     tracing::debug!(%from, ?ended, "a stream of a VM ended");

@@ -118,6 +118,11 @@ impl Connection {
         self.origin.caller
     }
 
+    /// Whether it belongs on the [threads for crowds](super::crowd). A connection of a member never does.
+    pub(crate) fn is_in_crowd(&self) -> bool {
+        self.limits.as_ref().is_some_and(|limits| limits.0.is_in_crowd)
+    }
+
     /// Counts the connection's memory in a slot, and ends it with that slot.
     pub(super) fn until(self, slot: Slot) -> Self {
         Self { limits: Some(Box::new((slot, Http2Memory::new()))), ..self }

@@ -9,6 +9,8 @@ mod certificate;
 #[cfg(not(madsim))]
 mod connection;
 #[cfg(not(madsim))]
+pub(crate) mod crowd;
+#[cfg(not(madsim))]
 mod http2_memory;
 mod invite;
 pub mod key_pair;

@@ -18,6 +18,9 @@ use crate::metrics::Metrics;
 /// The number of connections of each user. All callers from the network count as one user.
 const USER_MAX: usize = 256;
 
+/// A connection that finds this many open ones is in a crowd.
+const FEW_MAX: usize = 16;
+
 /// The largest total memory of the connections.
 const BYTES_MAX: usize = 24 << 20;
 
@@ -53,6 +56,7 @@ pub(super) struct Slot {
     slots: Slots,
     number: u64,
     bytes: usize,
+    pub(super) is_in_crowd: bool,
     closed: oneshot::Receiver<Infallible>,
 }
 
@@ -67,11 +71,12 @@ impl Slots {
         let mut table = self.lock();
         let oldest = table.of(uid).rev().nth(USER_MAX - 1).map(|(number, _)| number);
         oldest.into_iter().for_each(|oldest| table.evict(oldest));
+        let is_in_crowd = table.open.len() >= FEW_MAX;
         table.count += 1;
         let number = table.count;
         table.open.insert(number, Entry { uid, bytes: 0, _open: open });
         table.grow(number, CONNECTION_LEN);
-        Slot { slots: self.clone(), number, bytes: CONNECTION_LEN, closed }
+        Slot { slots: self.clone(), number, bytes: CONNECTION_LEN, is_in_crowd, closed }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {

@@ -176,8 +176,9 @@ impl Transport {
         let tls = tls.with_browsers(browsers);
         let serve: Serve = Box::new(|router, peers, shutdown| {
             Box::pin(async move {
-                let connections = super::accept::connections(listener, local, tls, peers, runs)?;
-                Ok(router.serve_with_incoming_shutdown(connections, shutdown).await?)
+                let (accepted, serve) = super::crowd::server(router, shutdown);
+                super::accept::start(listener, local, tls, peers, runs, accepted)?;
+                serve.await
             })
         });
         Ok(Self { connect, serve, key: Some(key), visits })

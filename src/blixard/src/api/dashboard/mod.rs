@@ -25,12 +25,13 @@ use blixard_node::key::Key;
 use blixard_node::request::Consistency;
 use blixard_proto::error::refusal;
 use blixard_proto::v1::{DashboardResponse, UserRole};
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::transport::server::Connected as _;
 use tonic::{Code, Status};
 
 use super::{Api, Services};
-use crate::net::Visits;
+use crate::net::{Visits, crowd};
 
 /// The parts that all browsers of a daemon share.
 pub(super) struct Dashboard {
@@ -63,7 +64,9 @@ impl Services {
             while let Some(visit) = queue.recv().await {
                 let (shared, dashboard) = (Arc::clone(&shared), Arc::clone(&dashboard));
                 let origin = visit.connection.connect_info();
-                tokio::spawn(server::Browser { shared, dashboard, origin }.serve(visit));
+                let threads =
+                    if visit.connection.is_in_crowd() { crowd::threads() } else { Handle::current() };
+                threads.spawn(server::Browser { shared, dashboard, origin }.serve(visit));
             }
         });
     }

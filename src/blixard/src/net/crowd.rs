@@ -1,0 +1,131 @@
+//! Separate threads for connections that arrive in a crowd.
+//!
+//! Each open call is a task, and tasks wait in one queue. A flood of calls would put thousands of tasks before
+//! the turn loop and the members. So only a few other connections share their threads. Those are faster,
+//! because a request reaches the node without a change of thread.
+
+use std::io;
+use std::sync::LazyLock;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{AnyError, Connection, Router, Shutdown};
+
+/// The number of threads, and so of cores, that crowds can use.
+const THREADS: usize = 2;
+
+/// The number of connections that wait for these threads.
+const WAITING_MAX: usize = 256;
+
+/// The threads for crowds. If they cannot start, those of the caller.
+pub(crate) fn threads() -> Handle {
+    static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+        let built =
+            Builder::new_multi_thread().worker_threads(THREADS).thread_name("crowd").enable_all().build();
+        built.inspect_err(|error| tracing::warn!(%error, "cannot start the threads for many connections"))
+    });
+    RUNTIME.as_ref().map_or_else(|_| Handle::current(), |runtime| runtime.handle().clone())
+}
+
+/// The queues for new connections.
+#[derive(Clone)]
+pub(super) struct Accepted {
+    few: mpsc::Sender<io::Result<Connection>>,
+    crowd: mpsc::Sender<io::Result<Connection>>,
+}
+
+impl Accepted {
+    /// Passes a connection to its server. Closes it if that server is too far behind, or has ended.
+    pub(super) async fn pass_on(&self, connection: Connection) {
+        if connection.is_in_crowd() {
+            let _ = self.crowd.try_send(Ok(connection));
+        } else {
+            let _ = self.few.send(Ok(connection)).await;
+        }
+    }
+
+    /// Ready when the server has ended.
+    pub(super) async fn closed(&self) {
+        self.few.closed().await;
+    }
+}
+
+/// The queues, and the future that serves their connections until `shutdown`.
+pub(super) fn server(
+    router: Router,
+    shutdown: Shutdown,
+) -> (Accepted, impl Future<Output = Result<(), AnyError>>) {
+    let ((few, from_few), (crowd, from_crowd)) = (mpsc::channel(1), mpsc::channel(WAITING_MAX));
+    let (stop, stopped) = oneshot::channel::<()>();
+    let of_crowd = router.clone().serve_with_incoming_shutdown(ReceiverStream::new(from_crowd), async {
+        let _ = stopped.await;
+    });
+    let of_few = router.serve_with_incoming_shutdown(ReceiverStream::new(from_few), async {
+        shutdown.await;
+        drop(stop);
+    });
+    let serve = async {
+        let of_crowd = threads().spawn(of_crowd);
+        of_few.await?;
+        Ok(of_crowd.await??)
+    };
+    (Accepted { few, crowd }, serve)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::net::Caller;
+    use crate::net::slots::{Slot, Slots};
+
+    /// Connects with the preface of HTTP/2. A member has no slot.
+    async fn connect(accepted: &Accepted, slot: Option<Slot>) -> DuplexStream {
+        let (mut near, far) = duplex(1024);
+        near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        let connection = Connection::new(far, Caller::Network { key: None });
+        accepted.pass_on(slot.into_iter().fold(connection, Connection::until)).await;
+        near
+    }
+
+    async fn is_answered(stream: &mut DuplexStream, millis: u64) -> bool {
+        timeout(Duration::from_millis(millis), stream.read_u8()).await.is_ok_and(|read| read.is_ok())
+    }
+
+    /// A flood once kept a member from connecting.
+    #[tokio::test]
+    async fn members_and_the_first_clients_do_not_wait_for_a_crowd() {
+        let router =
+            tonic::transport::Server::builder().add_service(tonic_health::server::health_reporter().1);
+        let (accepted, serve) = server(router, Box::pin(std::future::pending()));
+        tokio::spawn(serve);
+        let (working, mut is_working) = mpsc::channel(THREADS);
+        let mut work = Vec::new();
+        for _ in 0..THREADS {
+            let (working, (end, ended)) = (working.clone(), std::sync::mpsc::channel::<()>());
+            threads().spawn(async move { working.try_send(()).map(|()| ended.recv()) });
+            is_working.recv().await;
+            work.push(end);
+        }
+
+        let slots = Slots::default();
+        let mut few = Vec::new();
+        for _ in 0..16 {
+            few.push(connect(&accepted, Some(slots.add(0))).await);
+        }
+        let mut in_crowd = connect(&accepted, Some(slots.add(0))).await;
+        few.push(connect(&accepted, None).await);
+        for stream in &mut few {
+            assert!(is_answered(stream, 20_000).await);
+        }
+        assert!(!is_answered(&mut in_crowd, 100).await, "the crowd shares the threads of the members");
+        drop(work);
+        assert!(is_answered(&mut in_crowd, 20_000).await);
+    }
+}

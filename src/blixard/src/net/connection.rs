@@ -118,9 +118,11 @@ impl Connection {
         self.origin.caller
     }
 
-    /// Whether it belongs on the [threads for crowds](super::crowd). A connection of a member never does.
+    /// Whether it belongs on the [thread for crowds](super::crowd). Members never do. Nor do users of this machine,
+    /// whose commands must not wait behind a flood.
     pub(crate) fn is_in_crowd(&self) -> bool {
-        self.limits.as_ref().is_some_and(|limits| limits.0.is_in_crowd)
+        matches!(self.caller(), Caller::Network { .. })
+            && self.limits.as_ref().is_some_and(|limits| limits.0.is_in_crowd)
     }
 
     /// Counts the connection's memory in a slot, and ends it with that slot.

@@ -1,4 +1,4 @@
-//! Separate threads for connections that arrive in a crowd.
+//! A separate thread for connections from the network that arrive in a crowd.
 //!
 //! Each open call is a task, and tasks wait in one queue. A flood of calls would put thousands of tasks before
 //! the turn loop and the members. So only a few other connections share their threads. Those are faster,
@@ -13,18 +13,14 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{AnyError, Connection, Router, Shutdown};
 
-/// The number of threads, and so of cores, that crowds can use.
-const THREADS: usize = 2;
-
-/// The number of connections that wait for these threads.
+/// The number of connections that wait for the thread.
 const WAITING_MAX: usize = 256;
 
-/// The threads for crowds. If they cannot start, those of the caller.
-pub(crate) fn threads() -> Handle {
+/// The runtime for crowds. If it cannot start, that of the caller. With a second thread, a flood took 15 MiB more.
+pub(crate) fn runtime() -> Handle {
     static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-        let built =
-            Builder::new_multi_thread().worker_threads(THREADS).thread_name("crowd").enable_all().build();
-        built.inspect_err(|error| tracing::warn!(%error, "cannot start the threads for many connections"))
+        let built = Builder::new_multi_thread().worker_threads(1).thread_name("crowd").enable_all().build();
+        built.inspect_err(|error| tracing::warn!(%error, "cannot start the thread for many connections"))
     });
     RUNTIME.as_ref().map_or_else(|_| Handle::current(), |runtime| runtime.handle().clone())
 }
@@ -67,7 +63,7 @@ pub(super) fn server(
         drop(stop);
     });
     let serve = async {
-        let of_crowd = threads().spawn(of_crowd);
+        let of_crowd = runtime().spawn(of_crowd);
         of_few.await?;
         Ok(of_crowd.await??)
     };
@@ -78,6 +74,7 @@ pub(super) fn server(
 mod tests {
     use std::time::Duration;
 
+    use blixard_node::access::UserRole;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
     use tokio::time::timeout;
 
@@ -85,11 +82,13 @@ mod tests {
     use crate::net::Caller;
     use crate::net::slots::{Slot, Slots};
 
+    const REMOTE: Caller = Caller::Network { key: None };
+
     /// Connects with the preface of HTTP/2. A member has no slot.
-    async fn connect(accepted: &Accepted, slot: Option<Slot>) -> DuplexStream {
+    async fn connect(accepted: &Accepted, caller: Caller, slot: Option<Slot>) -> DuplexStream {
         let (mut near, far) = duplex(1024);
         near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-        let connection = Connection::new(far, Caller::Network { key: None });
+        let connection = Connection::new(far, caller);
         accepted.pass_on(slot.into_iter().fold(connection, Connection::until)).await;
         near
     }
@@ -100,27 +99,24 @@ mod tests {
 
     /// A flood once kept a member from connecting.
     #[tokio::test]
-    async fn members_and_the_first_clients_do_not_wait_for_a_crowd() {
+    async fn members_local_users_and_the_first_clients_do_not_wait_for_a_crowd() {
         let router =
             tonic::transport::Server::builder().add_service(tonic_health::server::health_reporter().1);
         let (accepted, serve) = server(router, Box::pin(std::future::pending()));
         tokio::spawn(serve);
-        let (working, mut is_working) = mpsc::channel(THREADS);
-        let mut work = Vec::new();
-        for _ in 0..THREADS {
-            let (working, (end, ended)) = (working.clone(), std::sync::mpsc::channel::<()>());
-            threads().spawn(async move { working.try_send(()).map(|()| ended.recv()) });
-            is_working.recv().await;
-            work.push(end);
-        }
+        let ((block, is_blocked), (work, ended)) = (oneshot::channel(), std::sync::mpsc::channel::<()>());
+        runtime().spawn(async move { block.send(()).map(|()| ended.recv()) });
+        is_blocked.await.unwrap();
 
         let slots = Slots::default();
         let mut few = Vec::new();
         for _ in 0..16 {
-            few.push(connect(&accepted, Some(slots.add(0))).await);
+            few.push(connect(&accepted, REMOTE, Some(slots.add(0))).await);
         }
-        let mut in_crowd = connect(&accepted, Some(slots.add(0))).await;
-        few.push(connect(&accepted, None).await);
+        let mut in_crowd = connect(&accepted, REMOTE, Some(slots.add(0))).await;
+        few.push(connect(&accepted, REMOTE, None).await);
+        let local = Caller::LocalUser { uid: 0, role: UserRole::Admin };
+        few.push(connect(&accepted, local, Some(slots.add(0))).await);
         for stream in &mut few {
             assert!(is_answered(stream, 20_000).await);
         }

@@ -64,9 +64,9 @@ impl Services {
             while let Some(visit) = queue.recv().await {
                 let (shared, dashboard) = (Arc::clone(&shared), Arc::clone(&dashboard));
                 let origin = visit.connection.connect_info();
-                let threads =
-                    if visit.connection.is_in_crowd() { crowd::threads() } else { Handle::current() };
-                threads.spawn(server::Browser { shared, dashboard, origin }.serve(visit));
+                let runtime =
+                    if visit.connection.is_in_crowd() { crowd::runtime() } else { Handle::current() };
+                runtime.spawn(server::Browser { shared, dashboard, origin }.serve(visit));
             }
         });
     }

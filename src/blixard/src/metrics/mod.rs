@@ -159,6 +159,11 @@ impl Metrics {
         self.connections_evicted.inc();
     }
 
+    #[cfg(test)]
+    pub(crate) fn evictions(&self) -> u64 {
+        self.connections_evicted.get()
+    }
+
     /// Begins to time a request.
     #[must_use]
     pub fn request(&self, request: &Request) -> TimedRequest<'_> {

@@ -130,6 +130,11 @@ impl Connection {
         Self { limits: Some(Box::new((slot, Http2Memory::new()))), ..self }
     }
 
+    /// Closes the connection, and counts it as evicted.
+    pub(super) fn evict(self) {
+        self.limits.into_iter().for_each(|limits| limits.0.evict());
+    }
+
     fn end_if_asked(&mut self, cx: &mut Context<'_>) {
         if self.origin.has_joined.load(Ordering::Relaxed) {
             self.limits = None;

@@ -36,7 +36,10 @@ impl Accepted {
     /// Passes a connection to its server. Closes it if that server is too far behind, or has ended.
     pub(super) async fn pass_on(&self, connection: Connection) {
         if connection.is_in_crowd() {
-            let _ = self.crowd.try_send(Ok(connection));
+            match self.crowd.try_reserve() {
+                Ok(room) => room.send(Ok(connection)),
+                Err(_) => connection.evict(),
+            }
         } else {
             let _ = self.few.send(Ok(connection)).await;
         }
@@ -79,6 +82,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::metrics::Metrics;
     use crate::net::Caller;
     use crate::net::slots::{Slot, Slots};
 
@@ -123,5 +127,28 @@ mod tests {
         assert!(!is_answered(&mut in_crowd, 100).await, "the crowd shares the threads of the members");
         drop(work);
         assert!(is_answered(&mut in_crowd, 20_000).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_that_finds_the_queue_full_is_closed_and_counted_once() {
+        let ((few, _from_few), (crowd, mut from_crowd)) = (mpsc::channel(1), mpsc::channel(1));
+        let (accepted, metrics) = (Accepted { few, crowd }, Metrics::default());
+        let slots = Slots::new(metrics.clone());
+        let _few: Vec<_> = (0..16).map(|_| slots.add(0)).collect();
+        let is_closed = async |slot| {
+            let mut stream = connect(&accepted, REMOTE, Some(slot)).await;
+            timeout(Duration::from_secs(1), stream.read_u8()).await.is_ok_and(|read| read.is_err())
+        };
+        assert!(!is_closed(slots.add(0)).await);
+        assert!(is_closed(slots.add(0)).await);
+        assert_eq!(metrics.evictions(), 1);
+
+        let mut too_large = slots.add(0);
+        too_large.grow_to(1 << 30);
+        assert!(is_closed(too_large).await);
+        assert_eq!(metrics.evictions(), 2);
+
+        from_crowd.recv().await;
+        assert!(!is_closed(slots.add(0)).await, "the queue has room again");
     }
 }

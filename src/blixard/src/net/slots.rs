@@ -112,8 +112,10 @@ impl Table {
     }
 
     fn evict(&mut self, number: u64) {
-        self.metrics.evicted();
-        self.close(number);
+        if self.open.contains_key(&number) {
+            self.metrics.evicted();
+            self.close(number);
+        }
     }
 
     fn close(&mut self, number: u64) {
@@ -137,6 +139,11 @@ impl Slot {
         }
         table.waiting.insert(self.number, cx.waker().clone());
         Poll::Pending
+    }
+
+    /// Gives up the slot to make room, unless that has happened already.
+    pub(super) fn evict(self) {
+        self.slots.lock().evict(self.number);
     }
 
     /// Notes the memory of the connection. It keeps its peak, because the tables of HTTP/2 never shrink.

@@ -11,9 +11,9 @@ use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose};
 use ring::digest::{SHA256, digest};
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ServerConfig, crypto, version};
+use tokio_rustls::rustls::{ServerConfig, version};
 
-use super::key_pair;
+use super::{key_pair, tls};
 
 /// The file in the data directory, with the key and the certificate.
 const FILE: &str = "dashboard.pem";
@@ -51,9 +51,7 @@ impl Certificate {
         let pairs: Vec<_> = digest(&SHA256, own).as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
         let key = PrivateKeyDer::from_pem_file(key_file)
             .map_err(|error| unusable(key_file, format!("no private key: {error}")))?;
-        #[expect(deprecated, reason = "the alternative takes a minute to build")]
-        let provider = Arc::new(crypto::ring::default_provider());
-        let mut config = ServerConfig::builder_with_provider(provider)
+        let mut config = ServerConfig::builder_with_provider(Arc::new(tls::provider()))
             .with_protocol_versions(&[&version::TLS13])
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| unusable(key_file, error))?;

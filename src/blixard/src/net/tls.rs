@@ -35,6 +35,16 @@ const ED25519_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65
 /// The first byte of a TLS connection. A gRPC connection without TLS starts with `P`.
 pub(super) const FIRST_BYTE: u8 = 0x16;
 
+/// The algorithms of the daemon's port and of its callers.
+///
+/// The library prefers P-384 for the key exchange, which is many times slower than the other groups. It is not
+/// even accepted, because a stranger would choose it to keep the threads of the members busy.
+pub(super) fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "the alternative takes a minute to build")]
+    let all = ring::default_provider();
+    CryptoProvider { kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1], ..all }
+}
+
 /// The node's side of its TLS connections.
 #[derive(Clone)]
 pub struct Tls {
@@ -62,8 +72,10 @@ impl Tls {
     /// # Errors
     /// When the key cannot be used for TLS.
     pub fn new(key: &KeyPair) -> Result<Self, Error> {
-        #[expect(deprecated, reason = "the alternative takes a minute to build")]
-        let provider = Arc::new(ring::default_provider());
+        Self::with_provider(key, Arc::new(provider()))
+    }
+
+    fn with_provider(key: &KeyPair, provider: Arc<CryptoProvider>) -> Result<Self, Error> {
         let signer = provider
             .key_provider
             .load_private_key(PrivatePkcs8KeyDer::from(key.document().to_vec()).into())?;
@@ -237,6 +249,9 @@ impl ClientCertVerifier for AnyKey {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio_rustls::rustls::NamedGroup;
+    use tokio_rustls::rustls::crypto::SupportedKxGroup;
+    use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 
     use super::*;
 
@@ -274,5 +289,30 @@ mod tests {
         assert_eq!(answer.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
         let (.., answer) = connection(|_, _| true).await;
         assert_eq!(answer.unwrap(), *b"hi", "any key will do");
+    }
+
+    fn with_groups(groups: &[&'static dyn SupportedKxGroup]) -> Tls {
+        let provider = CryptoProvider { kx_groups: groups.to_vec(), ..provider() };
+        Tls::with_provider(&KeyPair::generate().unwrap(), Arc::new(provider)).unwrap()
+    }
+
+    /// The group of the key exchange. None if the handshake fails.
+    async fn agreed_group(client: &Tls, server: &Tls) -> Option<NamedGroup> {
+        let (near, far) = duplex(1 << 16);
+        let (_stream, accepted) = tokio::join!(client.connect(near, |_| true), server.accept_any(far));
+        Some(accepted.ok()?.0.get_ref().1.negotiated_key_exchange_group()?.name())
+    }
+
+    /// Handshakes with P-384 once took a fifth of the CPU time while hosts joined.
+    #[tokio::test]
+    async fn no_caller_gets_the_slow_key_exchange_and_older_versions_still_connect() {
+        let own = Tls::new(&KeyPair::generate().unwrap()).unwrap();
+        let older = with_groups(&[SECP384R1, X25519, SECP256R1]);
+        for (client, server) in [(&own, &own), (&older, &own), (&own, &older)] {
+            assert_eq!(agreed_group(client, server).await, Some(NamedGroup::X25519));
+        }
+        assert_eq!(agreed_group(&with_groups(&[SECP256R1]), &own).await, Some(NamedGroup::secp256r1));
+        assert_eq!(agreed_group(&with_groups(&[SECP384R1]), &own).await, None);
+        assert_eq!(agreed_group(&older, &older).await, Some(NamedGroup::secp384r1));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_node::codec::decode_command;
 use blixard_node::command::Action;
 use blixard_node::config::NodeConfig;
-use blixard_node::ids::{Epoch, NodeId, VmId};
+use blixard_node::ids::{Epoch, Generation, NodeId, VmId};
 use blixard_node::state::State;
 use blixard_node::time::{Duration, Time};
 
@@ -21,10 +21,14 @@ const ROUND: Duration = Duration::from_secs(20);
 /// A leader without a turn for longer than this was paused.
 const GAP_MAX: Duration = Duration::from_millis(500);
 
+/// The stop of a VM. Clients can cancel it, and the leader can begin another one in the same turn. That one has a
+/// new generation.
+type Stop = (NodeId, VmId, Epoch, Generation);
+
 #[derive(Debug, Default)]
 pub(super) struct Stops {
     /// The VMs that were stopping on available hosts after the last turn.
-    stopping: Vec<(NodeId, VmId, Epoch)>,
+    stopping: Vec<Stop>,
     /// The time of the first such stop in this term.
     first: Option<Time>,
     blocked: Option<Blocked>,
@@ -90,10 +94,10 @@ impl Stops {
     }
 }
 
-fn stopping(state: &State) -> Vec<(NodeId, VmId, Epoch)> {
+fn stopping(state: &State) -> Vec<Stop> {
     let stops = state.vms.values().filter(|vm| vm.moves_to == host_of(vm));
     stops
-        .filter_map(|vm| Some((vm.moves_to?, vm.id, vm.epoch)))
+        .filter_map(|vm| Some((vm.moves_to?, vm.id, vm.epoch, vm.generation)))
         .filter(|(node, ..)| !is_lost(state, *node))
         .collect()
 }

@@ -19,6 +19,8 @@ node=(Cargo.lock src/{node,runtime,toml}/src)
 inputs=("${node[@]}" simulator/src scenarios/rehearsals.toml tests/{corpus,regressions})
 # The batches take turns.
 searches=("--corpus tests/regressions" "--corpus tests/corpus" "--no-corpus --without feedback")
+# The allocator keeps freed memory for the next run. Otherwise the kernel spends time on clearing pages.
+export MIMALLOC_PURGE_DELAY=-1
 
 fail() {
     echo "million_runs: $1" >&2

@@ -6,6 +6,7 @@ mod etcd_cluster;
 mod grpc;
 mod load;
 mod many_hosts;
+mod outages;
 mod process;
 mod system;
 mod worker;

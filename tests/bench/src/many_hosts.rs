@@ -1,4 +1,4 @@
-//! A cluster of three daemons and many [workers](crate::worker), with 100 VMs for each host.
+//! A cluster of three daemons and many [workers](crate::worker), which run the VMs.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::sleep;
 
 use crate::blixard_cluster::{Blixard, invite, start_vm, status};
+use crate::outages::{self, Outage};
 use crate::system::{MEMBERS, PAUSE, System as _, eventually, name};
 use crate::worker::{self, Totals};
 use crate::{Result, comparison, load};
 
-const VMS_PER_HOST: usize = 100;
 const STARTS_AT_ONCE: usize = 10_000;
 const JOINS_AT_ONCE: usize = 50;
 /// The time between two heartbeats of a host, with default settings.
@@ -34,6 +34,15 @@ pub(crate) struct Args {
     /// The sizes of the clusters
     #[arg(long, value_delimiter = ',', default_value = "10,100,1000", value_parser = 10..=1_000)]
     pub(crate) hosts: Vec<i64>,
+    /// The number of VMs for each host
+    #[arg(long, default_value_t = 100, value_parser = 1..=100)]
+    vms_per_host: i64,
+    /// Suspend these processes, and measure the recovery instead of `why` and `what-if`
+    #[arg(long)]
+    outage: Option<Outage>,
+    /// The length of the outage
+    #[arg(long, default_value_t = 10, value_parser = 1..=3_600, requires = "outage")]
+    seconds: i64,
 }
 
 pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
@@ -42,7 +51,7 @@ pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
     let (hosts, totals) = (hosts as usize, Arc::<Totals>::default());
     let mut cluster = Blixard::start(&args.blixard, &args.folder, &[]).await?;
     println!("{hosts} hosts joined in {:.1?}", join(&cluster, hosts, &totals).await?);
-    let vms = hosts * VMS_PER_HOST;
+    let vms = hosts * args.vms_per_host as usize;
     println!(
         "  created {vms} VMs, {:.0} per second",
         comparison::create(&mut cluster, vms).await?.per_second
@@ -57,6 +66,14 @@ pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
     sleep(Duration::from_secs(5)).await;
     measure_idle(&mut cluster).await?;
     println!("  leases that ended: {}", totals.late_leases.load(Relaxed));
+    let length = Duration::from_secs(args.seconds as u64);
+    match args.outage {
+        Some(outage) => outages::measure(&mut cluster, (outage, length), &totals).await,
+        None => measure_questions(args, &mut cluster, hosts).await,
+    }
+}
+
+async fn measure_questions(args: &Args, cluster: &mut Blixard, hosts: usize) -> Result<()> {
     let (server, vm) = (cluster.members()[0].address.clone(), name(0));
     for line in [format!("why {vm}"), "why cluster".into(), format!("what-if --lose {hosts}")] {
         let mut command = Command::new(&args.blixard);

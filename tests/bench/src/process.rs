@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::Result;
 
 /// A running member. It is killed when dropped.
@@ -29,6 +31,10 @@ impl Process {
     pub(crate) fn kill(&mut self) {
         // Both fail only if it has ended.
         let _ = (self.child.kill(), self.child.wait());
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
     pub(crate) fn start_again(&mut self) -> Result<()> {

@@ -8,7 +8,11 @@ use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::key::Key;
 use blixard_node::member::{Member, Peer};
 use blixard_node::message::Message;
+use blixard_node::time::{Duration, Time};
 use blixard_runtime::{Address, AddressBook};
+
+/// A daemon closes a connection after this time without a message.
+pub const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// A message that a process has sent.
 #[derive(Debug)]
@@ -26,7 +30,8 @@ pub struct Sent {
 pub struct SimNetwork {
     outbox: Vec<Sent>,
     book: AddressBook<Place>,
-    connections: BTreeMap<Peer, Place>,
+    /// The origin of each connection, and the true time of its last message.
+    connections: BTreeMap<Peer, (Place, Time)>,
     /// The newest directory.
     listed: BTreeMap<NodeId, (Option<Incarnation>, Address<Place>)>,
 }
@@ -48,15 +53,15 @@ impl SimNetwork {
     }
 
     /// A message of `peer` arrived from a host with this key: from now on there is a connection.
-    pub fn connected(&mut self, peer: Peer, at: Place, key: Option<Key>) {
+    pub fn connected(&mut self, peer: Peer, at: Place, key: Option<Key>, now: Time) {
         let address = Address { at, key };
+        self.connections.insert(peer, (at, now));
         if self.book.is_connected(peer, &address) {
             return;
         }
         self.book.disconnected(peer);
         let before = self.place_of(peer.node);
         self.book.connected(peer, address);
-        self.connections.insert(peer, at);
         let Some((incarnation, listed)) = self.listed.get(&peer.node) else { return };
         let is_known_by_key = incarnation.is_none() && key.is_some() && listed.key == key;
         if *incarnation != Some(peer.incarnation) && !is_known_by_key {
@@ -95,7 +100,18 @@ impl SimNetwork {
 
     /// No process listens at a place any more, so the connections from there time out.
     pub fn gone(&mut self, place: Place) {
-        for (peer, _) in self.connections.extract_if(.., |_, at| *at == place) {
+        self.close(|at, _| at == place);
+    }
+
+    /// Closes the connections that have had no message for [`IDLE_MAX`].
+    ///
+    /// The node gets no input for that. The rare event `net_disconnected` gives it such inputs at worse times.
+    pub fn close_idle(&mut self, now: Time) {
+        self.close(|_, last| last + IDLE_MAX <= now);
+    }
+
+    fn close(&mut self, is_over: impl Fn(Place, Time) -> bool) {
+        for (peer, _) in self.connections.extract_if(.., |_, (at, last)| is_over(*at, *last)) {
             self.book.disconnected(peer);
         }
     }
@@ -137,7 +153,7 @@ impl blixard_runtime::Network for SimNetwork {
             let (place, has_moved) =
                 (self.place_of(*node), before.get(node).is_none_or(|(_, old)| old.at != address.at));
             let is_connected =
-                self.connections.iter().any(|(peer, at)| peer.node == *node && Some(*at) == place);
+                self.connections.iter().any(|(peer, (at, _))| peer.node == *node && Some(*at) == place);
             assert!(
                 !has_moved || is_connected || place == Some(address.at),
                 "an old address outlives the directory"
@@ -177,6 +193,18 @@ impl std::fmt::Display for Place {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn address_of_a_stranger_is_forgotten_when_its_connection_is_idle() {
+        let (mut network, place) = (SimNetwork::new(&[]), Place::of(1));
+        let peer = Peer { node: NodeId(2), incarnation: Incarnation(1) };
+        network.connected(peer, place, None, Time(0));
+        network.connected(peer, place, None, Time(1));
+        network.close_idle(Time(0) + IDLE_MAX);
+        assert_eq!(network.place_of(peer.node), Some(place));
+        network.close_idle(Time(1) + IDLE_MAX);
+        assert_eq!(network.place_of(peer.node), None);
+    }
 
     #[test]
     fn host_is_found_at_its_address() {

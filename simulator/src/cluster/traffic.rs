@@ -11,7 +11,7 @@ use blixard_node::message::{Body, Message};
 use blixard_node::request::{Reply, Request, Response, Write};
 use blixard_node::spec::VmName;
 use blixard_node::state::Vm;
-use blixard_node::time::Duration;
+use blixard_node::time::{Duration, Time};
 
 use super::host::Presence;
 use super::{Cluster, ClusterEvent, trace_values};
@@ -92,7 +92,7 @@ impl Simulation<'_, Cluster> {
         let place = self.hosts[from].own.place;
         let Some(process) = self.hosts[number].process.as_mut() else { return };
         let peer = Peer { node: message.from, incarnation: message.incarnation };
-        process.network().connected(peer, place, credentials.key);
+        process.network().connected(peer, place, credentials.key, Time(self.now.get()));
         let mut granted = None;
         let is_damaged = self.system.faulty_members.sent(id);
         if let Some(damaged) = self.system.faulty_members.on([from, number]).filter(|_| !is_damaged) {

@@ -13,6 +13,7 @@ mod client;
 mod clocks;
 mod cloud_image;
 mod cluster;
+mod connections;
 mod dashboard;
 mod draining;
 mod examples;

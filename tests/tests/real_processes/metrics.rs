@@ -11,15 +11,19 @@ pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// Three members that offer metrics.
 pub(crate) async fn with_metrics() -> Cluster {
     let mut cluster = Cluster::new(3);
-    let token = cluster.folder().join("token");
-    std::fs::write(&token, TOKEN).unwrap();
     for id in cluster.ids() {
-        let (address, token) = (address(&cluster, id), token.display().to_string());
-        cluster.start_with(id, &["--metrics", &address, "--metrics-token-file", &token]);
+        start_with_metrics(&mut cluster, id);
         cluster.until("there is a leader", |view| view.leader.is_some()).await;
     }
     cluster.until("all members vote and are healthy", all_well).await;
     cluster
+}
+
+pub(crate) fn start_with_metrics(cluster: &mut Cluster, id: u64) {
+    let token = cluster.folder().join(format!("token-{id}"));
+    std::fs::write(&token, TOKEN).unwrap();
+    let (address, token) = (address(cluster, id), token.display().to_string());
+    cluster.start_with(id, &["--metrics", &address, "--metrics-token-file", &token]);
 }
 
 pub(crate) fn address(cluster: &Cluster, id: u64) -> String {
@@ -38,7 +42,7 @@ pub(crate) fn get(address: &str, path: &str, token: &str) -> std::io::Result<Str
 }
 
 /// The value of a metric, with its labels.
-fn value(response: &str, metric: &str) -> Option<f64> {
+pub(crate) fn value(response: &str, metric: &str) -> Option<f64> {
     response.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse().ok())
 }
 

@@ -4,6 +4,7 @@ use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::key::Key;
 use blixard_node::member::{Member, Peer};
 use blixard_node::rng::Rng;
+use blixard_node::time::Time;
 use blixard_runtime::Network as _;
 
 use super::Verdict;
@@ -13,7 +14,7 @@ const STEPS: usize = 64;
 
 /// The simulated network checks each change of its book, and panics after a wrong one.
 pub(super) fn rehearse(rng: &mut Rng) -> Verdict {
-    let mut network = SimNetwork::new(&[]);
+    let (mut network, now) = (SimNetwork::new(&[]), Time(0));
     for _ in 0..STEPS {
         let node = NodeId(rng.between(1, 2));
         // Each node has three places of its own.
@@ -26,15 +27,16 @@ pub(super) fn rehearse(rng: &mut Rng) -> Verdict {
             2 | 3 => network.gone(place),
             // A host that has lost its store still has its key.
             4 if place.port == 1 => {
-                network.connected(Peer { incarnation: Incarnation(3), ..peer }, Place::of(8), key(node));
+                network.connected(Peer { incarnation: Incarnation(3), ..peer }, Place::of(8), key(node), now);
             }
             4 => network.connected(
                 Peer { incarnation: Incarnation(2), ..peer },
                 Place::of(9),
                 Some(Key([9; 32])),
+                now,
             ),
             5 => network.forged(peer, Key([9; 32])),
-            _ => network.connected(peer, place, key(node)),
+            _ => network.connected(peer, place, key(node), now),
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
 //! The stream to one peer: connect, send messages, and connect again when the connection breaks.
+//! A stream without messages ends, and the next message opens a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,11 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// How long connecting may take.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
+
+/// A stream ends after this time without a message. It is longer than any pause between heartbeats.
+///
+/// Hosts without a leader ask all members in turn. So an outage would leave each host connected to every other one.
+const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// The length of the queue between [`pump`] and the connection. The connection sends all that is in it together, so
 /// it has room for the messages of a whole turn.
@@ -77,13 +83,13 @@ async fn keep_one(own: Own, connect: Connect, mut dial: Dial) {
         let address = dial.addresses.borrow_and_update().clone();
         let began = tokio::time::Instant::now();
         let ended = exchange(&own, &connect, &address, first, &mut dial).await;
-        // Messages that the peer has not received are outdated.
-        while dial.messages.try_recv().is_ok() {
+        // After a failure or a move, messages that the peer has not received are outdated.
+        while ended != Ended::Idle && dial.messages.try_recv().is_ok() {
             dial.has_dropped = true;
         }
         match ended {
             Ended::Closed => return,
-            Ended::Moved => backoff = BACKOFF_MIN,
+            Ended::Moved | Ended::Idle => backoff = BACKOFF_MIN,
             Ended::Broken(reason) => {
                 if began.elapsed() > CONNECT_MAX {
                     backoff = BACKOFF_MIN;
@@ -131,9 +137,12 @@ async fn pause(backoff: Duration, dial: &mut Dial) -> bool {
     }
 }
 
+#[derive(PartialEq)]
 enum Ended {
     /// This node no longer needs the stream.
     Closed,
+    /// There was no message for [`IDLE_MAX`].
+    Idle,
     /// The peer has a new address.
     Moved,
     /// The connection failed.
@@ -171,28 +180,46 @@ async fn exchange(
         tracing::info!(node = dial.peer.0, address = address.at, "reached a node again");
     }
     let Dial { addresses, messages, .. } = dial;
-    tokio::select! {
+    let mut call = std::pin::pin!(client.exchange(request));
+    let ended = tokio::select! {
         biased;
-        ended = client.exchange(request) => {
+        ended = &mut call => {
             let status = ended.err().unwrap_or_else(|| Status::unavailable("closed by the peer"));
             Ended::Broken(status.to_string())
         }
-        () = pump(first, messages, frames) => Ended::Closed,
+        ended = pump(first, messages, frames) => ended,
         Ok(()) = addresses.changed() => Ended::Moved,
+    };
+    if ended != Ended::Idle {
+        return ended;
+    }
+    // The last message may still be on its way. The peer answers when it has read everything.
+    tokio::select! {
+        biased;
+        answer = call => answer.map_or_else(|status| Ended::Broken(status.to_string()), |_| Ended::Idle),
+        changed = addresses.changed() => changed.map_or(Ended::Closed, |()| Ended::Moved),
     }
 }
 
-/// Sends messages to the stream until the queue is closed. If the stream ends, this waits forever,
+/// Sends messages to the stream until the queue is closed or idle. If the stream ends, this waits forever,
 /// because the call itself returns the error.
-async fn pump(first: Option<Queued>, messages: &mut mpsc::Receiver<Queued>, frames: mpsc::Sender<PeerFrame>) {
-    let mut next = if first.is_some() { first } else { messages.recv().await };
-    while let Some(Queued { message, room }) = next {
+async fn pump(
+    mut first: Option<Queued>,
+    messages: &mut mpsc::Receiver<Queued>,
+    frames: mpsc::Sender<PeerFrame>,
+) -> Ended {
+    loop {
+        let next = match first.take() {
+            None => tokio::time::timeout(IDLE_MAX, messages.recv()).await,
+            first => Ok(first),
+        };
+        let Ok(next) = next else { return Ended::Idle };
+        let Some(Queued { message, room }) = next else { return Ended::Closed };
         let frame = Encoded { bytes: encode_message(&message), _room: room };
         drop(message);
         if frames.send(PeerFrame { message: Bytes::from_owner(frame) }).await.is_err() {
             return std::future::pending().await;
         }
-        next = messages.recv().await;
     }
 }
 
@@ -207,3 +234,6 @@ impl AsRef<[u8]> for Encoded {
         &self.bytes
     }
 }
+
+#[cfg(all(test, not(madsim)))]
+mod tests;

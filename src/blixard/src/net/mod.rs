@@ -1,4 +1,4 @@
-//! Connections to other members: a long-lived stream with a bounded queue to each.
+//! Connections to other members: a stream with a bounded queue to each one that gets messages.
 
 #[cfg(not(madsim))]
 mod accept;

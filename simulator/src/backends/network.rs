@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_node::config::Settings;
 use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::key::Key;
 use blixard_node::member::{Member, Peer};
@@ -11,7 +12,7 @@ use blixard_node::message::Message;
 use blixard_node::time::{Duration, Time};
 use blixard_runtime::{Address, AddressBook};
 
-/// A daemon closes a connection after this time without a message.
+/// A daemon closes a connection between workers after this time without a message.
 pub const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// A message that a process has sent.
@@ -34,6 +35,8 @@ pub struct SimNetwork {
     connections: BTreeMap<Peer, (Place, Time)>,
     /// The newest directory.
     listed: BTreeMap<NodeId, (Option<Incarnation>, Address<Place>)>,
+    /// Its first members, which the daemon takes for the voters.
+    voters: Vec<NodeId>,
 }
 
 impl SimNetwork {
@@ -45,6 +48,7 @@ impl SimNetwork {
             book: AddressBook::default(),
             connections: BTreeMap::new(),
             listed: BTreeMap::new(),
+            voters: Vec::new(),
         };
         let entry =
             |peer: &Member| Some((peer.node, Address { at: Place::at(&peer.address)?, key: peer.key }));
@@ -100,18 +104,20 @@ impl SimNetwork {
 
     /// No process listens at a place any more, so the connections from there time out.
     pub fn gone(&mut self, place: Place) {
-        self.close(|at, _| at == place);
+        for (peer, _) in self.connections.extract_if(.., |_, (at, _)| *at == place) {
+            self.book.disconnected(peer);
+        }
     }
 
-    /// Closes the connections that have had no message for [`IDLE_MAX`].
+    /// Closes the connections to node `me` that have had no message for [`IDLE_MAX`], unless either end votes.
     ///
     /// The node gets no input for that. The rare event `net_disconnected` gives it such inputs at worse times.
-    pub fn close_idle(&mut self, now: Time) {
-        self.close(|_, last| last + IDLE_MAX <= now);
-    }
-
-    fn close(&mut self, is_over: impl Fn(Place, Time) -> bool) {
-        for (peer, _) in self.connections.extract_if(.., |_, (at, last)| is_over(*at, *last)) {
+    pub fn close_idle(&mut self, me: NodeId, now: Time) {
+        if self.voters.contains(&me) {
+            return;
+        }
+        let is_over = |peer: &Peer, last: Time| last + IDLE_MAX <= now && !self.voters.contains(&peer.node);
+        for (peer, _) in self.connections.extract_if(.., |peer, (_, last)| is_over(peer, *last)) {
             self.book.disconnected(peer);
         }
     }
@@ -141,6 +147,8 @@ impl blixard_runtime::Network for SimNetwork {
     }
 
     fn directory(&mut self, members: Vec<Member>) {
+        let voters = members.iter().take(Settings::default().voters_max as usize);
+        self.voters = voters.map(|member| member.node).collect();
         let entry = |member: Member| {
             let address = Address { at: Place::at(&member.address)?, key: member.key };
             Some((member.node, (member.incarnation, address)))
@@ -200,9 +208,9 @@ mod tests {
         let peer = Peer { node: NodeId(2), incarnation: Incarnation(1) };
         network.connected(peer, place, None, Time(0));
         network.connected(peer, place, None, Time(1));
-        network.close_idle(Time(0) + IDLE_MAX);
+        network.close_idle(NodeId(1), Time(0) + IDLE_MAX);
         assert_eq!(network.place_of(peer.node), Some(place));
-        network.close_idle(Time(1) + IDLE_MAX);
+        network.close_idle(NodeId(1), Time(1) + IDLE_MAX);
         assert_eq!(network.place_of(peer.node), None);
     }
 

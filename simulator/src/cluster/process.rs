@@ -232,7 +232,7 @@ impl Simulation<'_, Cluster> {
         }
         self.running = Some(number);
         let Some(process) = &mut self.hosts[number].process else { return };
-        process.network().close_idle(now);
+        process.network().close_idle(node, now);
         let result = process.turn();
         self.follow_record(number);
         match result {

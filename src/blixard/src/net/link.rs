@@ -1,5 +1,5 @@
 //! The stream to one peer: connect, send messages, and connect again when the connection breaks.
-//! A stream without messages ends, and the next message opens a new one.
+//! A stream between workers ends when it is idle, and the next message opens a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// A stream ends after this time without a message. It is longer than any pause between heartbeats.
 ///
 /// Hosts without a leader ask all members in turn. So an outage would leave each host connected to every other one.
+/// Streams of voters stay open, because the next leader must reach all hosts at once.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// The length of the queue between [`pump`] and the connection. The connection sends all that is in it together, so
@@ -54,6 +55,7 @@ pub(super) struct Dial {
     pub(super) is_stranger: bool,
     pub(super) addresses: watch::Receiver<Address>,
     pub(super) messages: mpsc::Receiver<Queued>,
+    pub(super) voters: watch::Receiver<Vec<NodeId>>,
     /// Notified when the peer connects to this node, which means that it is reachable again.
     pub(super) returned: Arc<Notify>,
     /// Whether the log says that the peer cannot be reached.
@@ -179,7 +181,8 @@ async fn exchange(
     if std::mem::take(&mut dial.is_reported) {
         tracing::info!(node = dial.peer.0, address = address.at, "reached a node again");
     }
-    let Dial { addresses, messages, .. } = dial;
+    let Dial { addresses, messages, voters, peer, is_stranger, .. } = dial;
+    let stays_open = || !*is_stranger && voters.borrow().iter().any(|voter| [own.me, *peer].contains(voter));
     let mut call = std::pin::pin!(client.exchange(request));
     let ended = tokio::select! {
         biased;
@@ -187,7 +190,7 @@ async fn exchange(
             let status = ended.err().unwrap_or_else(|| Status::unavailable("closed by the peer"));
             Ended::Broken(status.to_string())
         }
-        ended = pump(first, messages, frames) => ended,
+        ended = pump(first, messages, frames, stays_open) => ended,
         Ok(()) = addresses.changed() => Ended::Moved,
     };
     if ended != Ended::Idle {
@@ -207,14 +210,19 @@ async fn pump(
     mut first: Option<Queued>,
     messages: &mut mpsc::Receiver<Queued>,
     frames: mpsc::Sender<PeerFrame>,
+    stays_open: impl Fn() -> bool,
 ) -> Ended {
     loop {
         let next = match first.take() {
             None => tokio::time::timeout(IDLE_MAX, messages.recv()).await,
             first => Ok(first),
         };
-        let Ok(next) = next else { return Ended::Idle };
-        let Some(Queued { message, room }) = next else { return Ended::Closed };
+        let Queued { message, room } = match next {
+            Ok(Some(queued)) => queued,
+            Ok(None) => return Ended::Closed,
+            Err(_) if stays_open() => continue,
+            Err(_) => return Ended::Idle,
+        };
         let frame = Encoded { bytes: encode_message(&message), _room: room };
         drop(message);
         if frames.send(PeerFrame { message: Bytes::from_owner(frame) }).await.is_err() {

@@ -35,6 +35,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_node::codec::{MESSAGE_LEN_MAX, message_len};
+use blixard_node::config::Settings;
 use blixard_node::ids::NodeId;
 use blixard_node::key::Key;
 use blixard_node::member::{Member, Peer};
@@ -93,6 +94,8 @@ pub(crate) const ADDRESS_KEY: &str = "blixard-address";
 pub struct Peers {
     me: NodeId,
     dial: mpsc::UnboundedSender<Dial>,
+    /// The first members of the directory, which begins with the voters.
+    voters: watch::Sender<Vec<NodeId>>,
     table: Arc<Mutex<Table>>,
     metrics: Metrics,
 }
@@ -140,7 +143,8 @@ impl Peers {
         metrics: Metrics,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (dial, dials) = mpsc::unbounded_channel();
-        let peers = Self { me: own.me, dial, table: Arc::default(), metrics };
+        let peers =
+            Self { me: own.me, dial, voters: watch::Sender::default(), table: Arc::default(), metrics };
         (peers, link::keep(own, connect, dials))
     }
 
@@ -268,10 +272,10 @@ fn queue(
     links: &mut BTreeMap<Route, Link>,
     receiver: Option<(Route, &Address)>,
     message: Message,
-    dial: &mpsc::UnboundedSender<Dial>,
+    peers: &Peers,
 ) -> bool {
     let Some((route, address)) = receiver else { return false };
-    let link = links.entry(route).or_insert_with(|| Link::open(route, address, dial));
+    let link = links.entry(route).or_insert_with(|| Link::open(route, address, peers));
     link.address.send_if_modified(|known| {
         let changed = known != address;
         if changed {
@@ -285,17 +289,18 @@ fn queue(
 }
 
 impl Link {
-    fn open(route: Route, address: &Address, dial: &mpsc::UnboundedSender<Dial>) -> Self {
+    fn open(route: Route, address: &Address, peers: &Peers) -> Self {
         let (Route::Member(peer) | Route::Guest(Peer { node: peer, .. })) = route;
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
         let (address, addresses) = watch::channel(address.clone());
         let returned = Arc::<Notify>::default();
         // Fails only while the daemon ends.
-        let _ = dial.send(Dial {
+        let _ = peers.dial.send(Dial {
             peer,
             is_stranger: matches!(route, Route::Guest(_)),
             addresses,
             messages,
+            voters: peers.voters.subscribe(),
             returned: Arc::clone(&returned),
             is_reported: false,
             has_dropped: false,
@@ -308,18 +313,20 @@ impl blixard_runtime::Network for Peers {
     fn send(&mut self, to: NodeId, message: Message) {
         let mut table = self.table();
         let Table { book, links, .. } = &mut *table;
-        let was_queued = queue(links, book.route(to, &message.body), message, &self.dial);
+        let was_queued = queue(links, book.route(to, &message.body), message, self);
         table.count_if_dropped(was_queued);
     }
 
     fn answer(&mut self, to: Peer, message: Message) {
         let mut table = self.table();
         let Table { book, links, .. } = &mut *table;
-        let was_queued = queue(links, book.to_peer(to), message, &self.dial);
+        let was_queued = queue(links, book.to_peer(to), message, self);
         table.count_if_dropped(was_queued);
     }
 
     fn directory(&mut self, members: Vec<Member>) {
+        let voters = members.iter().take(Settings::default().voters_max as usize);
+        self.voters.send_replace(voters.map(|member| member.node).collect());
         let mut table = self.table();
         #[cfg(not(madsim))]
         {
@@ -379,7 +386,8 @@ mod tests {
     /// Peers whose connections the test must accept itself.
     fn unconnected() -> (Peers, mpsc::UnboundedReceiver<link::Dial>) {
         let (dial, dials) = mpsc::unbounded_channel();
-        (Peers { me: NodeId(1), dial, table: Arc::default(), metrics: Metrics::default() }, dials)
+        let (voters, table, metrics) = Default::default();
+        (Peers { me: NodeId(1), dial, voters, table, metrics }, dials)
     }
 
     #[test]

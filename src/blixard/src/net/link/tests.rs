@@ -47,7 +47,13 @@ impl Receiver {
     }
 }
 
-/// A node and its only peer, connected in memory.
+/// A directory of seven members that begins with the voter `first`.
+fn directory(first: u64) -> Vec<Member> {
+    let others = (1..=7).rev().filter(|node| *node != first);
+    std::iter::once(first).chain(others).map(|node| Member::at(NodeId(node), "b:1")).collect()
+}
+
+/// Two workers, connected in memory.
 fn pair(delay: Duration) -> (Peers, Receiver) {
     let receiver = Receiver { delay, complete: watch::Sender::default() };
     let (accept, accepted) = mpsc::channel::<std::io::Result<_>>(8);
@@ -64,7 +70,7 @@ fn pair(delay: Duration) -> (Peers, Receiver) {
     let own = Own { me: NodeId(1), address: "a:1".into(), invite: None };
     let (mut peers, keep) = Peers::new(own, connect, Metrics::default());
     tokio::spawn(keep);
-    peers.directory(vec![Member::at(PEER, "b:1")]);
+    peers.directory(directory(7));
     (peers, receiver)
 }
 
@@ -101,6 +107,19 @@ async fn removed_peer_cannot_keep_an_idle_stream_open() {
     peers.directory(Vec::new());
     sleep(Duration::from_millis(10)).await;
     assert_eq!(receiver.open_streams(), 0);
+}
+
+#[tokio::test(flavor = "current_thread", start_paused = true)]
+async fn idle_stream_stays_open_while_either_end_votes() {
+    for voter in [1, PEER.0] {
+        let (mut peers, receiver) = pair(Duration::ZERO);
+        peers.directory(directory(voter));
+        send(&mut peers, &[IDLE_MAX * 10]).await;
+        assert_eq!(receiver.open_streams(), 1);
+        peers.directory(directory(7));
+        sleep(IDLE_MAX * 2).await;
+        assert_eq!(receiver.open_streams(), 0);
+    }
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl PeerService for Receiver {
         let _open = self.complete.subscribe();
         while let Some(frame) = frames.message().await? {
             sleep(self.delay).await;
-            numbers.push(decode_message(&frame.message).unwrap().cluster.0);
+            numbers.push(decode_message(&frame.message).expect("a valid message").cluster.0);
         }
         self.complete.send_modify(|streams| streams.push(numbers));
         Ok(Response::new(PeerEnd {}))

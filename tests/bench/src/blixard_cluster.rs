@@ -1,4 +1,4 @@
-//! Three daemons of Blixard, and a person who uses them over the network.
+//! Daemons of Blixard that all vote, and a person who uses them over the network.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use crate::Result;
 use crate::grpc::{Call, Connection, tcp};
 use crate::process::{Process, free_addresses};
-use crate::system::{Attempt, MEMBERS, Operation, PAUSE, System, eventually, name, value};
+use crate::system::{Attempt, Operation, PAUSE, System, eventually, name, value};
 
 /// The hypervisor of all VMs. Only the workers of this program offer it.
 pub(crate) const HYPERVISOR: &str = "instant";
@@ -24,8 +24,8 @@ pub(crate) struct Blixard {
 }
 
 impl Blixard {
-    pub(crate) async fn start(binary: &Path, folder: &Path, options: &[String]) -> Result<Self> {
-        let (folder, addresses) = (TempDir::new_in(folder)?, free_addresses(MEMBERS)?);
+    pub(crate) async fn start(binary: &Path, folder: &Path, size: usize, options: &[String]) -> Result<Self> {
+        let (folder, addresses) = (TempDir::new_in(folder)?, free_addresses(size)?);
         let start = |id: usize, more: &[&str]| {
             let mut command = Command::new(binary);
             command.args(["node", "--id", &id.to_string(), "--bind", &addresses[id - 1]]).args(more);
@@ -35,13 +35,13 @@ impl Blixard {
         let mut members = vec![start(1, &[])?];
         let tls = eventually(PAUSE, async || log_in(&addresses[0]).await).await?;
         let first = connect(&tls, &addresses[0]).await?;
-        for id in 2..=MEMBERS {
+        for id in 2..=size {
             members.push(start(id, &["--join", &invite(&first, id as u64).await?])?);
         }
         let all_vote = async || {
             let votes = |member: &&v1::Member| matches!(member.role(), v1::Role::Leader | v1::Role::Voter);
             let voters = status(&first).await?.members.iter().filter(votes).count();
-            if voters == MEMBERS { Ok(()) } else { Err(format!("only {voters} members vote").into()) }
+            if voters == size { Ok(()) } else { Err(format!("only {voters} members vote").into()) }
         };
         eventually(PAUSE, all_vote).await?;
         Ok(Self { members, tls, _folder: folder })
@@ -98,8 +98,8 @@ impl System for Blixard {
 
     async fn leader(&self) -> Result<(usize, u64)> {
         let status = status(&self.connect(0).await?).await?;
-        let leader = status.leader.map(|id| id as usize - 1).filter(|member| *member < MEMBERS);
-        Ok((leader.ok_or("none of the three daemons leads")?, status.revision))
+        let leader = status.leader.map(|id| id as usize - 1).filter(|member| *member < self.members.len());
+        Ok((leader.ok_or("none of the daemons leads")?, status.revision))
     }
 
     fn request(operation: Operation, key: usize, attempt: Attempt) -> Call {

@@ -11,7 +11,7 @@ use crate::blixard_cluster::Blixard;
 use crate::etcd_cluster::Etcd;
 use crate::load::{self, Endpoints, Figures};
 use crate::process::Process;
-use crate::system::{Attempt, Operation, PAUSE, System, eventually};
+use crate::system::{Attempt, MEMBERS, Operation, PAUSE, System, eventually};
 
 /// The number of keys or VMs under load. Each client has its own.
 const KEYS: usize = 256;
@@ -75,10 +75,10 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     for part in &args.parts {
         let mut pairs = Vec::new();
         for _ in 0..if matches!(part, Part::Load) { args.pairs } else { 1 } {
-            let own = Blixard::start(&args.blixard, &args.folder, &[]).await?;
+            let own = Blixard::start(&args.blixard, &args.folder, MEMBERS, &[]).await?;
             pairs.push(match &args.against {
                 Some(other) => {
-                    let other = Blixard::start(other, &args.folder, &args.against_option).await?;
+                    let other = Blixard::start(other, &args.folder, MEMBERS, &args.against_option).await?;
                     compare(args, *part, own, other).await?
                 }
                 None => compare(args, *part, own, Etcd::start(&args.etcd, &args.folder).await?).await?,

@@ -1,4 +1,4 @@
-//! A cluster of three daemons and many [workers](crate::worker), which run the VMs.
+//! A cluster of a few daemons and many [workers](crate::worker), which run the VMs.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -49,8 +49,9 @@ pub(crate) async fn run(args: &Args, hosts: i64) -> Result<()> {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     let (hosts, totals) = (hosts as usize, Arc::<Totals>::default());
-    let mut cluster = Blixard::start(&args.blixard, &args.folder, &[]).await?;
-    println!("{hosts} hosts joined in {:.1?}", join(&cluster, hosts, &totals).await?);
+    let daemons = if args.outage.is_some() { outages::daemons() } else { MEMBERS };
+    let mut cluster = Blixard::start(&args.blixard, &args.folder, daemons, &[]).await?;
+    println!("{hosts} hosts joined in {:.1?}", join(&mut cluster, hosts, &totals).await?);
     let vms = hosts * args.vms_per_host as usize;
     println!(
         "  created {vms} VMs, {:.0} per second",
@@ -89,9 +90,9 @@ async fn measure_questions(args: &Args, cluster: &mut Blixard, hosts: usize) -> 
     Ok(())
 }
 
-async fn join(cluster: &Blixard, hosts: usize, totals: &Arc<Totals>) -> Result<Duration> {
+async fn join(cluster: &mut Blixard, hosts: usize, totals: &Arc<Totals>) -> Result<Duration> {
     let (began, connection) = (Instant::now(), cluster.connect(0).await?);
-    for id in MEMBERS + 1..=hosts {
+    for id in cluster.members().len() + 1..=hosts {
         worker::start(invite(&connection, id as u64).await?.parse()?, Arc::clone(totals)).await?;
         if id % JOINS_AT_ONCE == 0 || id == hosts {
             let healthy = async || {

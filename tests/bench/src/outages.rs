@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use blixard_node::config::Settings;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::Result;
 use crate::blixard_cluster::Blixard;
-use crate::process::Process;
 use crate::system::{PAUSE, System as _};
 use crate::worker::Totals;
 
@@ -21,10 +21,15 @@ const RECOVERY_MAX: Duration = Duration::from_secs(90);
 pub(crate) enum Outage {
     /// The leader.
     Leader,
-    /// The three daemons, which are a majority of the voters.
+    /// A majority of the voters, with the leader.
     Majority,
     /// All hosts with VMs.
     Workers,
+}
+
+/// Any voter can become the leader, so each gets a process. As a worker, it would share a thread with all hosts.
+pub(crate) fn daemons() -> usize {
+    Settings::default().voters_max as usize
 }
 
 /// Causes an outage, and prints how the cluster recovers.
@@ -38,11 +43,8 @@ pub(crate) async fn measure(
     totals.late_leases.store(0, Relaxed);
     println!("  outage: {outage:?} for {length:?}");
     match outage {
-        Outage::Leader => {
-            let (leader, _) = cluster.leader().await?;
-            suspend(&cluster.members()[leader..=leader], length).await?;
-        }
-        Outage::Majority => suspend(cluster.members(), length).await?,
+        Outage::Leader => suspend(cluster, 1, length).await?,
+        Outage::Majority => suspend(cluster, daemons() / 2 + 1, length).await?,
         // All workers run on this thread.
         Outage::Workers => std::thread::sleep(length),
     }
@@ -54,7 +56,10 @@ pub(crate) async fn measure(
     Ok(())
 }
 
-async fn suspend(processes: &[Process], length: Duration) -> Result<()> {
+/// Suspends `count` daemons, beginning with the leader.
+async fn suspend(cluster: &mut Blixard, count: usize, length: Duration) -> Result<()> {
+    let (leader, _) = cluster.leader().await?;
+    let processes: Vec<_> = cluster.members().iter().cycle().skip(leader).take(count).collect();
     processes.iter().try_for_each(|process| process.signal(Signal::STOP))?;
     sleep(length).await;
     processes.iter().try_for_each(|process| process.signal(Signal::CONT))

@@ -60,7 +60,7 @@ impl LocalVm {
         self.assignment().is_some_and(|assigned| assigned.sends_to.is_some())
     }
 
-    /// Takes the pause of a VM that this host receives for its arrival. A list may show that pause before the
+    /// A VM that moves here has arrived when it is paused. A list may show that pause before the
     /// completion comes, and a restarted daemon gets no completion.
     pub(super) fn note_arrival(&mut self, now: Time) {
         if let VmState::Running(run) = self.state

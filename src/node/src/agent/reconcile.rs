@@ -453,10 +453,13 @@ impl Agent {
             return self.remember_early_exit(run, *exit, reason, now);
         }
         // Before the first list, the agent does not know the runs of earlier processes.
-        if let Some(local) = self
-            .vms
-            .get_mut(&run.vm)
-            .filter(|local| !self.listed && local.state == VmState::Idle && local.is_assigned(run))
+        if !self.listed
+            && let Some(local) = self.vms.get_mut(&run.vm).filter(|local| local.state == VmState::Idle)
+            && match self.assignments {
+                Assignments::Current => local.is_assigned(run),
+                // The next assignments may name the newest run.
+                _ => local.last_exit.is_none_or(|(last, _)| last.epoch < run.epoch),
+            }
         {
             local.unconfirmed = Some(run);
             local.set_state(VmState::Running(run), now);

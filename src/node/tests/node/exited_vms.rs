@@ -187,6 +187,28 @@ fn exit_between_the_first_assignments_and_the_first_list_counts() {
 }
 
 #[test]
+fn exit_counts_if_the_lease_has_ended_before_the_first_list() {
+    let mut agent = TestAgent::open();
+    agent.leader = Some(NodeId(1));
+    agent.run(SECOND).assign(vec![Assignment { pinned: true, ..job(false) }]).leader = None;
+    agent.run(TTL + SECOND).vm_exits(run(1, 1), Exit::PoweredOff, "").leader = Some(NodeId(1));
+    agent.set_running([]).run(secs(5)).expect_phase(Phase::Exited).expect_requests([]);
+}
+
+#[test]
+fn exit_of_the_newest_run_counts_before_the_first_list() {
+    for epochs in [[1, 2], [2, 1]] {
+        let mut agent = TestAgent::open();
+        for epoch in epochs {
+            agent.vm_exits(run(1, epoch), Exit::PoweredOff, "");
+        }
+        agent.set_running([]).run(SECOND).leader = Some(NodeId(1));
+        agent.assign(vec![Assignment { run: run(1, 2), ..job(false) }]);
+        agent.run(secs(5)).expect_phase(Phase::Exited).expect_requests([]);
+    }
+}
+
+#[test]
 fn list_from_before_a_power_off_does_not_cause_a_restart() {
     let job = Assignment { pinned: true, ..to_run_with_policy(RestartPolicy::OnFailure) };
     let mut without_lease = TestAgent::running(job.clone());

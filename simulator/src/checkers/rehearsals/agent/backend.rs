@@ -97,7 +97,7 @@ impl Play<'_> {
         let (now, fails) = (self.now(), self.goes_wrong() || hangs && self.rng.ratio(1, 2));
         let reason = if fails { self.reason() } else { String::new() };
         let result = match order {
-            Order::List if fails => Some(Err(Error::Uncertain { reason })),
+            Order::List if fails || self.lists_fail => Some(Err(Error::Uncertain { reason })),
             Order::List => Some(Ok(Done::Listed(self.vms.iter().filter_map(|vm| vm.view(now)).collect()))),
             Order::Extend { runs, deadline, .. } => {
                 let guests = self.vms.iter_mut().flat_map(|vm| &mut vm.guest);

@@ -19,13 +19,15 @@ use blixard_node::rng::Rng;
 use blixard_node::space::VolumeList;
 use blixard_node::time::{Duration, Time};
 
-use super::{Stage, Story, Verdict, heartbeat};
+use super::{Stage, Story, Verdict, choose, heartbeat};
 use disks::Room;
 use known::{Known, Work};
 use vm::Vm;
 
 const STEPS: usize = 32;
 const STEP_KINDS: u64 = 26;
+const GUEST_ENDS: u64 = 11;
+const LEADER_IS_SILENT: u64 = 14;
 const PAUSES_MS: [u64; 10] = [0, 0, 30, 300, 1_500, 3_000, 5_000, 12_000, 20_000, 70_000];
 
 type Answer = Result<Done, HypervisorError>;
@@ -47,6 +49,7 @@ struct Play<'a> {
     host: Host,
     /// So many of 16 operations go wrong.
     faults: u64,
+    lists_fail: bool,
     ttl: Duration,
     kill_grace: Duration,
     silent_until: Time,
@@ -83,6 +86,7 @@ pub(super) fn rehearse(rng: &mut Rng, story: &mut Story) -> Verdict {
         vms: (0..rng.between(1, 3)).map(|at| Vm::new(leader::plan(at, rng), rng)).collect(),
         host: Host::default(),
         faults: any(rng, [0, 1, 2, 5]),
+        lists_fail: false,
         ttl: secs(any(rng, [4, 8, 8])),
         kill_grace: secs(1),
         silent_until: Time(0),
@@ -92,14 +96,9 @@ pub(super) fn rehearse(rng: &mut Rng, story: &mut Story) -> Verdict {
         store_room: Room::Plenty,
         rng,
     };
-    for _ in 0..STEPS {
-        let kind = kinds[play.rng.below(kinds.len() as u64) as usize];
-        let Some(step) = play.step(kind) else { continue };
-        story.push(step);
-        let until = play.now() + Duration::from_millis(any(play.rng, PAUSES_MS));
-        play.run_until(until)?;
-    }
-    Ok(())
+    play.steps(STEPS, &kinds, &PAUSES_MS, story)?;
+    // The last part uses a copy, so that the next rehearsals of a regression keep their steps.
+    Play { rng: &mut play.rng.clone(), ..play }.restart_without_lists(&kinds, story)
 }
 
 fn any<T: Copy, const N: usize>(rng: &mut Rng, items: [T; N]) -> T {
@@ -119,6 +118,30 @@ impl Play<'_> {
         self.events.push((self.now() + wait, event));
     }
 
+    fn steps(&mut self, count: usize, kinds: &[u64], pauses_ms: &[u64], story: &mut Story) -> Verdict {
+        for _ in 0..count {
+            let kind = choose(self.rng, kinds);
+            let Some(step) = self.step(kind) else { continue };
+            story.push(step);
+            let until = self.now() + Duration::from_millis(choose(self.rng, pauses_ms));
+            self.run_until(until)?;
+        }
+        Ok(())
+    }
+
+    /// Leases and guests end before the first list. Single failures of lists rarely leave enough time for that.
+    fn restart_without_lists(&mut self, kinds: &[u64], story: &mut Story) -> Verdict {
+        story.push("the daemon restarts, and all lists fail");
+        self.restart(Duration::ZERO);
+        self.lists_fail = true;
+        for kinds in [kinds, &[LEADER_IS_SILENT], &[GUEST_ENDS], kinds] {
+            self.steps(1, kinds, &[0, 1_500, 9_000], story)?;
+        }
+        story.push("the leader answers, and lists work again");
+        (self.silent_until, self.lists_fail) = (self.now(), false);
+        self.run_until(self.now() + secs(8))
+    }
+
     fn step(&mut self, kind: u64) -> Option<&'static str> {
         let at = self.rng.below(self.vms.len() as u64) as usize;
         Some(match kind {
@@ -130,8 +153,8 @@ impl Play<'_> {
             _ if self.vms[at].known.runs_on && self.rng.ratio(1, 3) => return self.crash(at),
             _ if self.vms[at].known.awaits(Work::Stop) && self.rng.ratio(1, 4) => return self.direct(at, 0),
             0..11 => return self.direct(at, kind),
-            11..14 => return self.crash(at),
-            14 | 20 => {
+            GUEST_ENDS..14 => return self.crash(at),
+            LEADER_IS_SILENT | 20 => {
                 self.silent_until = self.now() + secs(self.rng.between(1, 20) * any(self.rng, [1, 1, 3]));
                 "the leader is silent for a while"
             }

@@ -97,7 +97,7 @@ pub(super) fn rehearse(rng: &mut Rng, story: &mut Story) -> Verdict {
         rng,
     };
     play.steps(STEPS, &kinds, &PAUSES_MS, story)?;
-    // The last part uses a copy, so that the next rehearsals of a regression keep their steps.
+    // With a copy of the generator, this part does not change the later rehearsals of a seed.
     Play { rng: &mut play.rng.clone(), ..play }.restart_without_lists(&kinds, story)
 }
 

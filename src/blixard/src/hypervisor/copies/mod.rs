@@ -226,7 +226,7 @@ impl Copies {
             return source.copy(to, watch).map(|()| GuestState::Stopped);
         };
         if !shares {
-            match QemuBackup::connect(&volumes::folder(self.state.root(), vm)) {
+            match QemuBackup::connect(&run, &volumes::folder(self.state.root(), vm)) {
                 Ok(backup) => return self.copy_with_qemu(backup, vm, &source, to, watch),
                 Err(_) if source.is_small() => {}
                 Err(_) => return Err(source.too_long(vm)),

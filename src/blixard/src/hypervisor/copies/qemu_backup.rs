@@ -15,6 +15,7 @@ use super::copy_file::copy;
 use super::qemu_monitor::{Device, QemuMonitor};
 use super::source::Source;
 use super::{CONVERT_MAX, Progress, Watch};
+use crate::hypervisor::run_dir::RunDir;
 use crate::hypervisor::volumes::qemu_img;
 
 /// How long QEMU may take to end earlier copies.
@@ -35,8 +36,8 @@ pub(super) struct QemuBackup {
 
 impl QemuBackup {
     /// Connects to the VM with this folder. Fails if it is no QEMU, or if an older version has started it.
-    pub(super) fn connect(folder: &Path) -> io::Result<Self> {
-        let monitor = QemuMonitor::connect(folder)?;
+    pub(super) fn connect(run: &RunDir, folder: &Path) -> io::Result<Self> {
+        let monitor = QemuMonitor::of_run(run, folder)?.ok_or(io::ErrorKind::Unsupported)?;
         let mut backup = Self { monitor, raw: Vec::new(), others: Vec::new() };
         // An earlier daemon may have left some.
         backup.end_jobs()?;

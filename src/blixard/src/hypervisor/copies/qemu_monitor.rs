@@ -4,14 +4,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::json_socket::JsonSocket;
+use crate::hypervisor::run_dir::RunDir;
 use crate::hypervisor::volumes::MONITOR_SOCKET;
 
 const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long QEMU may take from its start until it listens.
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(5);
 
 /// A connection to QEMU, which accepts one at a time. Needs the lock of the volumes.
 #[derive(Debug)]
@@ -28,6 +33,25 @@ impl QemuMonitor {
     /// Connects to the VM with this folder. Fails if it is no QEMU, or if an older version has started it.
     pub(in crate::hypervisor) fn connect(folder: &Path) -> io::Result<Self> {
         Self::at(&folder.join(MONITOR_SOCKET))
+    }
+
+    /// Connects to a run that may still be starting. `None` if it is no QEMU, or if an older version has started it.
+    pub(super) fn of_run(run: &RunDir, folder: &Path) -> io::Result<Option<Self>> {
+        let has_monitor = run.record()?.plan.command.iter().any(|argument| argument.contains(MONITOR_SOCKET));
+        has_monitor.then(|| Self::wait_at(&folder.join(MONITOR_SOCKET))).transpose()
+    }
+
+    /// Connects to a program that may still be starting. Its socket appears before it listens there.
+    pub(in crate::hypervisor) fn wait_at(socket: &Path) -> io::Result<Self> {
+        let (until, mut was_silent) = (Instant::now() + CONNECT_MAX, false);
+        loop {
+            match Self::at(socket) {
+                // A program that is starting may accept a connection and not answer on it.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && !was_silent => was_silent = true,
+                Err(_) if Instant::now() < until => sleep(RETRY),
+                result => return result,
+            }
+        }
     }
 
     pub(in crate::hypervisor) fn at(socket: &Path) -> io::Result<Self> {

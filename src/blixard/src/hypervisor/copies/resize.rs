@@ -30,15 +30,20 @@ impl Copies {
         if size < before {
             return Err(CopyError::Shrinks { vm: vm.clone(), disk: disk.into(), size: before, wanted: size });
         }
-        let is_running = self.state.living_run(vm).map_err(CopyError::at(self.state.root()))?.is_some();
-        if !is_running {
+        let Some(run) = self.state.living_run(vm).map_err(CopyError::at(self.state.root()))? else {
             volumes::grow(&path, size).map_err(|reason| super::failed("cannot resize the disk", reason))?;
             return Ok(before);
-        }
+        };
         let folder = volumes::folder(self.state.root(), vm);
         // Other hypervisors cannot do it, and neither can a disk that the guest only reads.
         let running = || CopyError::Running { vm: vm.clone() };
-        let mut monitor = QemuMonitor::connect(&folder).map_err(|_| running())?;
+        let silent = |error| {
+            let reason = format!(
+                "QEMU does not answer ({error}). Try again when \"blixard vm status {vm}\" shows that it runs."
+            );
+            super::failed("cannot resize the disk", reason)
+        };
+        let mut monitor = QemuMonitor::of_run(&run, &folder).map_err(silent)?.ok_or_else(running)?;
         let disks = monitor.written_disks().map_err(CopyError::at(&path))?;
         let device = disks.get(file).ok_or_else(running)?;
         let resized = monitor.ask("block_resize", &json!({ "device": device.name, "size": size.0 }));

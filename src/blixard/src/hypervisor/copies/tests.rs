@@ -1,11 +1,12 @@
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::net::UnixListener;
 use std::process::Command;
 
 use blixard_node::hypervisor::Run;
 use blixard_node::ids::{Epoch, VmId};
 use tempfile::TempDir;
 
-use super::super::run_dir::{FORMAT, Plan, Record as RunRecord};
+use super::super::run_dir::{FORMAT, Plan, Record as RunRecord, RunDir};
 use super::super::tool;
 use super::super::volumes::{MONITOR_SOCKET, Size, qemu_img};
 use super::archive::{Form, Place};
@@ -95,7 +96,11 @@ impl Host {
     }
 
     /// Records a run of the VM, without processes.
-    fn run(&self, vm: &str) -> super::super::run_dir::RunDir {
+    fn run(&self, vm: &str) -> RunDir {
+        self.run_command(vm, Vec::new())
+    }
+
+    fn run_command(&self, vm: &str, command: Vec<String>) -> RunDir {
         let run = Run { vm: VmId(1), epoch: Epoch(1) };
         let dir = self.copies.state.attempt(run, "0123456789");
         let record = RunRecord {
@@ -105,7 +110,7 @@ impl Host {
             token: "0123456789".into(),
             boot: "b".into(),
             deadline: 0,
-            plan: Plan::default(),
+            plan: Plan { command, ..Plan::default() },
         };
         dir.create(&record).unwrap();
         dir
@@ -361,11 +366,13 @@ impl Drop for Qemu {
 }
 
 #[test]
-fn disk_of_running_qemu_grows() {
+fn disk_grows_while_qemu_starts_and_while_it_runs() {
     let Some(program) = tool::find("qemu-system-x86_64").filter(|_| tool::find("qemu-img").is_some()) else {
         eprintln!("skipped: QEMU is not installed");
         return;
     };
+    // The first start of QEMU on a machine can be slow.
+    Command::new(&program).arg("--version").output().unwrap();
     let host = Host::new();
     let folder = host.path("db");
     let root = folder.join("root.qcow2").display().to_string();
@@ -375,25 +382,26 @@ fn disk_of_running_qemu_grows() {
         ["-drive".to_owned(), format!("id={id},if=none,file={file},format={format}")]
     };
     let monitor = folder.join(MONITOR_SOCKET);
-    let _qemu = Qemu(
+    let socket = format!("socket,id=copies,path={},server=on,wait=off", monitor.display());
+    let run = host.run_command("db", vec![socket.clone()]);
+    // This socket refuses connections, like that of QEMU before it listens.
+    drop(UnixListener::bind(&monitor).unwrap());
+    let qemu = Qemu(
         Command::new(program)
             .args(["-nodefaults", "-S", "-display", "none", "-mon", "chardev=copies,mode=control"])
             .args(drive("disk0", "data.raw", "raw").iter().chain(&drive("disk1", "root.qcow2", "qcow2")))
             .args(["-device", "virtio-blk-pci,drive=disk0", "-device", "virtio-blk-pci,drive=disk1"])
-            .arg("-chardev")
-            .arg(format!("socket,id=copies,path={},server=on,wait=off", monitor.display()))
+            .args(["-chardev", &socket])
             .spawn()
             .unwrap(),
     );
-    let until = Instant::now() + Duration::from_secs(20);
-    while !monitor.exists() && Instant::now() < until {
-        thread::sleep(Duration::from_millis(20));
-    }
-    let run = host.run("db");
     assert_eq!(resize(&host, "data", 1 << 21).unwrap(), 3);
     assert_eq!(resize(&host, "root", 1 << 22).unwrap(), 1 << 20);
     assert_eq!(resize(&host, "root", 1 << 22).unwrap(), 1 << 22);
     assert_eq!(fs::metadata(folder.join("data.raw")).unwrap().len(), 1 << 21);
+    drop(qemu);
+    let refused = resize(&host, "data", 1 << 22).unwrap_err().to_string();
+    assert!(refused.contains("QEMU does not answer (Connection refused"), "{refused}");
     run.remove().unwrap();
 }
 

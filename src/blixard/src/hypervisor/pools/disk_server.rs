@@ -21,9 +21,6 @@ use crate::hypervisor::copies::qemu_monitor::QemuMonitor;
 use crate::hypervisor::run_dir::RunDir;
 use crate::hypervisor::volumes::{Size, check_volume_name};
 
-/// How long `qemu-storage-daemon` may take to start.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
-
 /// How long the last writes of an earlier run may take.
 const CLOSE_MAX: Duration = Duration::from_secs(50);
 
@@ -100,21 +97,9 @@ impl DiskServer {
     }
 
     fn connect(&self) -> Result<QemuMonitor, String> {
-        let (until, mut was_silent) = (Instant::now() + CONNECT_MAX, false);
-        loop {
-            match QemuMonitor::at(&self.monitor) {
-                Ok(monitor) => return Ok(monitor),
-                // A server that is starting may accept a connection and not answer on it.
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && !was_silent => {
-                    was_silent = true;
-                }
-                Err(_) if Instant::now() < until => sleep(RETRY),
-                Err(error) => {
-                    let monitor = self.monitor.display();
-                    return Err(format!("qemu-storage-daemon does not answer at {monitor}: {error}"));
-                }
-            }
-        }
+        QemuMonitor::wait_at(&self.monitor).map_err(|error| {
+            format!("qemu-storage-daemon does not answer at {}: {error}", self.monitor.display())
+        })
     }
 
     /// Ensures that only one process opens disks.

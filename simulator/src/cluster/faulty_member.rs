@@ -149,19 +149,8 @@ impl Simulation<'_, Cluster> {
                 self.takeover(sender, receiver)
             } else {
                 let message = faulty.messages.draw(sender, to);
-                // A member that knows a single other one believes its refusal.
-                let knows_one = |host: usize| {
-                    self.hosts[host]
-                        .process
-                        .as_ref()
-                        .is_some_and(|process| process.node().members().len() <= 2)
-                };
-                let is_lie = match message.body {
-                    Body::Refused { .. } => receivers.len() == 1 || knows_one(receiver),
-                    // The leader may refuse it.
-                    Body::Join(_) => knows_one(faulty.host),
-                    _ => false,
-                };
+                let is_lie = matches!(message.body, Body::Refused { .. }) && receivers.len() == 1
+                    || self.refuses_alone((faulty.host, receiver), &message.body);
                 if has_no_key {
                     Some(message)
                 } else {
@@ -195,10 +184,28 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    /// Whether Blixard promises to tolerate a message that arrives now. The lie of a stranger who has got a key on
-    /// the way is that of a member.
+    /// Whether a message can cause a refusal that needs no confirmation. A member that knows a single other one
+    /// believes its refusal.
+    fn refuses_alone(&self, (from, to): (usize, usize), body: &Body) -> bool {
+        let refused = match body {
+            Body::Refused { .. } => to,
+            // The leader may refuse it.
+            Body::Join(_) => from,
+            _ => return false,
+        };
+        self.hosts[refused].process.as_ref().is_some_and(|process| process.node().members().len() <= 2)
+    }
+
+    /// Whether Blixard promises to tolerate a message that arrives now. On its way, a stranger may have got a key,
+    /// or the cluster may have shrunk to two members.
     pub(super) fn is_tolerated(&mut self, hosts: (usize, usize), id: u64, message: &Message) -> bool {
-        let is_lie = self.system.faulty_members.forged.contains(&id) && self.may_have_key(message.from);
+        let is_lie = if self.system.faulty_members.forged.contains(&id) {
+            self.may_have_key(message.from)
+        } else {
+            // The directory alone is no proof, because damaged messages must not be able to shrink it.
+            let has_shrunk = || self.system.checkers.state().is_some_and(|state| state.hosts.len() <= 2);
+            self.system.faulty_members.sent(id) && has_shrunk() && self.refuses_alone(hosts, &message.body)
+        };
         // A stranger that has joined is a second faulty member, although it is on the same host.
         let confirms = matches!(message.body, Body::Refused { .. }) && self.has_joined(message.from);
         !is_lie && !confirms && self.system.faulty_members.lets_through(hosts, id, &message.body)

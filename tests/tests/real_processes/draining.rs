@@ -1,8 +1,9 @@
 //! `blixard host drain` moves the VMs of a host to other hosts, and names those that cannot move.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
-use std::process::Output;
+use std::process::{Command, Output, Stdio};
 
 use blixard_tests::binary::blixard;
 
@@ -47,6 +48,28 @@ async fn vms_of_a_drained_host_run_elsewhere() {
     assert!(back.values().all(|run| run.host == host), "{back:?}");
     cluster.until("all is well", all_well).await;
     cluster.journals.assert_never_twice();
+}
+
+/// The cluster ignores the move of a VM that has no host.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn move_fails_if_the_vm_starts_on_another_host() {
+    let cluster = Cluster::three().await;
+    let name = &cluster.run_vms(1).await[0];
+    for host in ["1", "2", "3"] {
+        shown(&cluster, &["cluster", "cordon", host]);
+    }
+    shown(&cluster, &["vm", "restart", name, "--no-wait"]);
+    cluster.until_vms("the VM has no host", |vms| vms[0].assigned.is_none()).await;
+
+    let mut command = Command::new(blixard());
+    command.env_clear().args(["vm", "move", name, "--to", "2", "--server", cluster.address(1)]);
+    let mut moving = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(moving.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("pending")));
+    shown(&cluster, &["cluster", "uncordon", "3"]);
+    let error: String = lines.collect();
+    assert_eq!(moving.wait().unwrap().code(), Some(4), "{error}");
+    assert!(error.contains("did not move as requested: it runs on node 3"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,6 +132,6 @@ fn shown(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 fn run(cluster: &Cluster, args: &[&str]) -> Output {
-    let mut command = std::process::Command::new(blixard());
+    let mut command = Command::new(blixard());
     command.env_clear().args(args).args(["--server", cluster.address(1)]).output().unwrap()
 }

@@ -27,6 +27,8 @@ async fn with_guest(mib: u64) -> Option<Cluster> {
     let payload = format!("kernel = {kernel:?}\ncmdline = 'name=db'\naccel = 'tcg'\n{DISKS}\n");
     cluster.caller().create_and_start("db", qemu_vm(&payload, 64)).await;
     cluster.until_alive(&[names[0].clone(), "db".into()]).await;
+    // A guest prints before the cluster knows that it runs.
+    run(&cluster, &["wait", "db", &names[0], "--for", "running"]).unwrap();
     // In the place of the guest, which writes nothing.
     let disk = fs::File::options().write(true).open(volumes(&cluster, 1, "db").join("data.raw")).unwrap();
     (0..mib).for_each(|at| disk.write_all_at(&[at as u8 | 1; 1 << 20], at << 20).unwrap());
@@ -75,6 +77,20 @@ async fn guests_move_with_their_disks_and_do_not_notice() {
     cluster.journals.assert_never_twice();
     // A guest that came from another host powers off like any other.
     run(&cluster, &["vm", "stop", "db", "guest-0"]).unwrap();
+}
+
+/// The cluster ignores a live move of a VM that does not run. The command once reported success then.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn live_move_waits_for_a_starting_guest_and_refuses_a_paused_one() {
+    let Some(cluster) = with_guest(0).await else { return };
+    run(&cluster, &["vm", "restart", "db", "--no-wait"]).unwrap();
+    let moved = run(&cluster, &["vm", "move", "db", "--to", "2", "--live"]).unwrap();
+    assert!(moved.contains("running on node 2"), "{moved}");
+    run(&cluster, &["vm", "pause", "db"]).unwrap();
+    for flag in ["--timeout=30s", "--no-wait"] {
+        let refused = run(&cluster, &["vm", "move", "db", "--live", flag]).unwrap_err();
+        assert!(refused.contains("BLX-CLI-015") && refused.contains("vm resume db"), "{refused}");
+    }
 }
 
 /// If the sender's daemon is killed, the next one sends the guest again.

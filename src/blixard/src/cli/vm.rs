@@ -34,8 +34,9 @@ pub(super) enum Goal {
     Deleted {
         keep_volumes: bool,
     },
-    /// It runs, on this host if one is given.
+    /// It runs on the host `to`. Without that, it runs on any host but `from`.
     Moved {
+        from: Option<NodeId>,
         to: Option<NodeId>,
         /// Without a restart.
         live: bool,
@@ -110,7 +111,7 @@ pub(super) async fn run(mut command: VmCommand, mut client: Client, mut output: 
             if *live && let Err(error) = check_live_moves(client).await {
                 return fail(output, &error, None);
             }
-            let goal = Goal::Moved { to: *to, live: *live, speed: *speed };
+            let goal = Goal::Moved { from: None, to: *to, live: *live, speed: *speed };
             return apply(client, output, change, goal, wait).await;
         }
         VmCommand::Restart(change) => return apply(client, output, change, Goal::Restarted, wait).await,
@@ -219,7 +220,7 @@ async fn apply(client: &mut Client, output: Output, change: &Change, goal: Goal,
     let mut accepted = Vec::new();
     let (mut vms, mut changes) = (Vec::new(), Vec::new());
     for name in names {
-        if let Goal::Moved { to, live: false, speed } = goal
+        if let Goal::Moved { to, live: false, speed, .. } = goal
             && let Some(moved) =
                 move_volumes::run(client, output, (&name, change.generation), to, speed).await.transpose()
         {
@@ -230,15 +231,16 @@ async fn apply(client: &mut Client, output: Output, change: &Change, goal: Goal,
             client.restart_timeout();
             continue;
         }
-        match begin(client, &name, change.generation, goal, wait).await {
+        let mut goal = goal;
+        match begin(client, output, (&name, change.generation), &mut goal, wait).await {
             Ok((written, restarts)) => {
                 client.note_progress();
-                accepted.push((name, written, restarts));
+                accepted.push((name, goal, written, restarts));
             }
             Err(error) => exit = first(exit, fail(output, &error, Some(&name))),
         }
     }
-    for (name, Written { revision, generation }, restarts) in accepted {
+    for (name, goal, Written { revision, generation }, restarts) in accepted {
         let waited = if wait { wait_for(client, output, &name, generation, goal).await } else { Ok(None) };
         if waited.is_ok() {
             client.note_progress();
@@ -262,14 +264,21 @@ async fn apply(client: &mut Client, output: Output, change: &Change, goal: Goal,
     exit
 }
 
-/// Sends the change. Before a start, it also counts the VM's restarts so far.
+/// Sends the change. Before a start, it also counts the VM's restarts so far. Before a move, it adds the
+/// VM's host to the goal.
 async fn begin(
     client: &mut Client,
-    name: &str,
-    generation: Option<u64>,
-    mut goal: Goal,
+    output: Output,
+    (name, generation): (&str, Option<u64>),
+    goal: &mut Goal,
     wait: bool,
 ) -> Result<(Written, Restarts), CliError> {
+    if let Goal::Moved { from, live, .. } = goal {
+        let vm = client.get(check_name(name)?.as_str(), false).await?;
+        let vm = if *live { ready_for_live_move(client, output, vm, wait).await? } else { vm };
+        *from = vm.assigned.map(|(node, _)| node);
+    }
+    let mut goal = *goal;
     let mut restarts = Restarts::default();
     if wait && goal == Goal::Running {
         restarts = Restarts::before_start(&client.get(check_name(name)?.as_str(), false).await?);
@@ -281,6 +290,35 @@ async fn begin(
         }
     }
     Ok((send(client, name, generation, goal).await?, restarts))
+}
+
+/// Waits for a VM that is about to run. Until it runs, the cluster would ignore a live move.
+async fn ready_for_live_move(
+    client: &mut Client,
+    output: Output,
+    vm: VmView,
+    wait: bool,
+) -> Result<VmView, CliError> {
+    let name = &vm.name;
+    if vm.paused {
+        return Err(paused_error(name));
+    }
+    if vm.phase == Phase::Running || vm.wanted == Wanted::Stopped {
+        return Ok(vm);
+    }
+    if !wait {
+        return Err(CliError::WrongState(format!(
+            "VM \"{name}\" is {}: only a running VM can move with --live. Leave out --no-wait to wait for it.",
+            vm.phase
+        )));
+    }
+    let running = wait_for(client, output, name.as_str(), vm.generation.0, Goal::Running).await?;
+    client.note_progress();
+    Ok(running.unwrap_or(vm))
+}
+
+fn paused_error(name: &VmName) -> CliError {
+    CliError::WrongState(format!("VM \"{name}\" is paused. Run \"blixard vm resume {name}\"."))
 }
 
 /// The restarts of a VM that `vm start` has not caused. Hosts count restarts in each epoch.
@@ -372,8 +410,9 @@ pub(super) async fn move_gently(
     to: NodeId,
 ) -> Result<VmView, CliError> {
     let name = vm.name.as_str();
+    let goal = |live| Goal::Moved { from: None, to: Some(to), live, speed: None };
     if vm.spec.hypervisor == "qemu" {
-        match reach(client, output, name, Goal::Moved { to: Some(to), live: true, speed: None }).await {
+        match reach(client, output, name, goal(true)).await {
             Err(error @ CliError::NotMoved { .. }) => output.progress(&error.to_string()),
             moved => return moved,
         }
@@ -382,7 +421,7 @@ pub(super) async fn move_gently(
     if let Some(moved) = move_volumes::run(client, output, (name, None), Some(to), None).await? {
         return Ok(moved);
     }
-    reach(client, output, name, Goal::Moved { to: Some(to), live: false, speed: None }).await
+    reach(client, output, name, goal(false)).await
 }
 
 /// Waits until a VM has reached the goal, and reports its state meanwhile. Returns the VM, or none
@@ -450,9 +489,7 @@ fn outcome(vm: &VmView, generation: u64, goal: Goal) -> Option<Result<(), CliErr
         Goal::Paused if !vm.paused => {
             return refuse(format!("VM \"{name}\" is {}: only a running VM can be paused.", vm.phase));
         }
-        Goal::Running if vm.paused => {
-            return refuse(format!("VM \"{name}\" is paused. Run \"blixard vm resume {name}\"."));
-        }
+        Goal::Running if vm.paused => return Some(Err(paused_error(name))),
         Goal::Paused | Goal::Resumed => {
             let is_reached = (vm.phase == Phase::Paused) == (goal == Goal::Paused);
             return (is_reached && vm.observed_generation.0 >= generation).then_some(Ok(()));
@@ -478,6 +515,17 @@ fn outcome(vm: &VmView, generation: u64, goal: Goal) -> Option<Result<(), CliErr
             if vm.reason.starts_with(NOT_MOVED) && to != vm.assigned.map(|(node, _)| node) =>
         {
             Some(Err(CliError::NotMoved { name: vm.name.to_string(), reason: vm.reason.clone() }))
+        }
+        (Goal::Moved { from, to, .. }, Phase::Running) => {
+            let (host, _) = vm.assigned?;
+            if to.map_or(from != Some(host), |to| to == host) {
+                return Some(Ok(()));
+            }
+            refuse(format!(
+                "VM \"{name}\" did not move as requested: it runs on node {}. It was not running yet, or \
+                 something interrupted the move. Run the command again.",
+                host.0
+            ))
         }
         (_, Phase::Running) if goal.is_running() => Some(Ok(())),
         (_, Phase::Failed) if goal.is_running() => {

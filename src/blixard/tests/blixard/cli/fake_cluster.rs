@@ -145,9 +145,14 @@ impl VmService for FakeCluster {
 
     async fn move_vm(&self, request: Request<v1::MoveVmRequest>) -> Answer {
         self.0.lock().unwrap().moves.push(request.get_ref().clone());
-        let v1::MoveVmRequest { id, name, generation, .. } = request.into_inner();
-        let request = v1::ChangeVmRequest { id, name, generation };
-        self.change(request, v1::Wanted::Running, v1::Phase::Running)
+        let v1::MoveVmRequest { id, name, generation, to, .. } = request.into_inner();
+        let request = v1::ChangeVmRequest { id, name: name.clone(), generation };
+        let written = self.change(request, v1::Wanted::Running, v1::Phase::Running)?;
+        if let Some(node) = to {
+            self.0.lock().unwrap().vms.get_mut(&name).unwrap().assigned =
+                Some(v1::Assignment { node, epoch: 2 });
+        }
+        Ok(written)
     }
 
     async fn delete(&self, request: Request<v1::DeleteVmRequest>) -> Answer {

@@ -5,9 +5,11 @@
 //! If the kernel supports time namespaces, the boot-time clocks of the members are days apart,
 //! because no host may depend on the clock of another.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use blixard::hypervisor::tool;
 
@@ -119,6 +121,30 @@ impl Network {
     pub(crate) fn connect(&self, id: u64, connected: bool) {
         let state = if connected { "up" } else { "down" };
         ip(&["-n", &self.hub(), "link", "set", &format!("port{id}"), state]).unwrap();
+    }
+
+    /// Disconnects members for at least this long. Returns how long it took in all.
+    ///
+    /// A single process does both steps. On a busy machine, the start of another one would prolong the outage.
+    pub(crate) async fn interrupt(&self, ids: &[u64], outage: Duration) -> Duration {
+        let mut ip = Command::new("ip");
+        ip.args(["-n", &self.hub(), "-oneline", "-batch", "-"]);
+        let mut ip = ip.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut answers = BufReader::new(ip.stdout.take().unwrap()).lines();
+        let mut set = |state: &str| {
+            let mut commands = ip.stdin.as_ref().unwrap();
+            ids.iter().for_each(|id| writeln!(commands, "link set port{id} {state}").unwrap());
+            // Its answer shows that the commands before it are done.
+            writeln!(commands, "link show lo").unwrap();
+            answers.next().unwrap().unwrap();
+            Instant::now()
+        };
+        let began = set("up");
+        set("down");
+        tokio::time::sleep(outage).await;
+        let ended = set("up");
+        assert!(ip.wait().unwrap().success());
+        ended - began
     }
 
     /// Drops everything that is sent to `id`. The senders get no error.

@@ -56,9 +56,8 @@ async fn interrupt(network: Network, leads: Option<bool>) {
         Some(leads) => vec![cluster.member(leads).await],
         None => vec![1, 2, 3],
     };
-    victims.iter().for_each(|victim| cluster.network().connect(*victim, false));
-    tokio::time::sleep(OUTAGE).await;
-    victims.iter().for_each(|victim| cluster.network().connect(*victim, true));
+    let took = cluster.network().interrupt(&victims, OUTAGE).await;
+    println!("the outage of {victims:?} took up to {took:?}");
     cluster.until("all hosts are back", all_well).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(pids(&cluster.living(&names)), pids(&before), "an outage of {victims:?} has restarted VMs");

@@ -203,12 +203,19 @@ impl Simulation<'_, Cluster> {
             self.may_have_key(message.from)
         } else {
             // The directory alone is no proof, because damaged messages must not be able to shrink it.
-            let has_shrunk = || self.system.checkers.state().is_some_and(|state| state.hosts.len() <= 2);
-            self.system.faulty_members.sent(id) && has_shrunk() && self.refuses_alone(hosts, &message.body)
+            self.system.faulty_members.sent(id)
+                && self.has_shrunk()
+                && self.refuses_alone(hosts, &message.body)
         };
         // A stranger that has joined is a second faulty member, although it is on the same host.
         let confirms = matches!(message.body, Body::Refused { .. }) && self.has_joined(message.from);
         !is_lie && !confirms && self.system.faulty_members.lets_through(hosts, id, &message.body)
+    }
+
+    /// Whether the cluster has at most two members. After a recovery, hosts count once they have joined again.
+    fn has_shrunk(&self) -> bool {
+        let state = self.system.checkers.state();
+        state.is_some_and(|state| state.hosts.values().filter(|host| host.has_joined()).count() <= 2)
     }
 
     /// Whether members may know a stranger by the key of a faulty member.

@@ -60,6 +60,9 @@ async fn move_fails_if_the_vm_starts_on_another_host() {
     }
     shown(&cluster, &["vm", "restart", name, "--no-wait"]);
     cluster.until_vms("the VM has no host", |vms| vms[0].assigned.is_none()).await;
+    let refused = run(&cluster, &["vm", "move", name, "--live", "--no-wait"]);
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("Leave out --no-wait"), "{refused:?}");
 
     let mut command = Command::new(blixard());
     command.env_clear().args(["vm", "move", name, "--to", "2", "--server", cluster.address(1)]);

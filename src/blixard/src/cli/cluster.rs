@@ -233,17 +233,30 @@ async fn leave(
             async move { ClusterServiceClient::new(channel).remove_host(request).await }
         })
         .await?;
+    let status = if wait { wait_until_gone(client, node).await } else { client.status(false).await };
+    if !status.as_ref().is_ok_and(|cluster| member(cluster, node).is_none()) {
+        output.progress(&format!(
+            "warning: the cluster may still need the vote of node {}. Do not stop it or delete its \
+             data while \"blixard cluster status\" lists it.",
+            node.0
+        ));
+    }
+    let cluster = status?;
+    if let [voter] = voters(&cluster)[..]
+        && voters_before > 1
+    {
+        output.progress(&format!(
+            "Only node {} votes now, so the cluster stops if it fails. Add a host.",
+            voter.0
+        ));
+    }
+    Ok(cluster)
+}
+
+async fn wait_until_gone(client: &mut Client, node: NodeId) -> Result<ClusterView, CliError> {
     loop {
         let cluster = client.status(false).await?;
-        if !wait || member(&cluster, node).is_none() {
-            if let [voter] = voters(&cluster)[..]
-                && voters_before > 1
-            {
-                output.progress(&format!(
-                    "Only node {} votes now, so the cluster stops if it fails. Add a host.",
-                    voter.0
-                ));
-            }
+        if member(&cluster, node).is_none() {
             return Ok(cluster);
         }
         pause(client, || CliError::Pending {

@@ -88,6 +88,29 @@ fn leave_warns_if_a_single_voter_remains() {
 }
 
 #[test]
+fn leave_warns_if_it_ends_before_the_host_has_left() {
+    let cli = TestCli::new();
+    cli.state(|state| state.statuses = [cluster(&[(2, true), (3, false)])].into());
+    cli.show("cluster leave 2 --no-wait");
+    cli.show("cluster leave 2 --timeout 2s");
+    cli.check(&expect![[r#"
+        $ cluster leave 2 --no-wait
+        out: cluster 0000000000000000  term 0  leader node 1  revision 0  level 1  answered by node 1
+        out: 
+        out: NODE  ROLE    HEALTH   CONTACT  LAG  VMS  VCPUS  MEMORY     ADDRESS
+        out: 1     leader  healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7001
+        out: 2     voter   healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7002
+        out: 3     voter   lost     0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7003
+        err: warning: the cluster may still need the vote of node 2. Do not stop it or delete its data while "blixard cluster status" lists it.
+        exit: 0
+        $ cluster leave 2 --timeout 2s
+        err: warning: the cluster may still need the vote of node 2. Do not stop it or delete its data while "blixard cluster status" lists it.
+        err: error[BLX-CLI-003]: node 2 has not left yet, and --timeout is over. The cluster continues. Current state: leaving.
+        exit: 6
+    "#]]);
+}
+
+#[test]
 fn last_host_is_refused_before_it_is_cordoned() {
     let cli = TestCli::new();
     cli.state(|state| state.statuses = [cluster(&[])].into());

@@ -227,21 +227,19 @@ async fn leave(
         pause(client, busy).await?;
         cluster = client.status(false).await?;
     }
+    // Before the request, because Ctrl-C or a lost answer does not stop the removal.
+    output.progress(&format!(
+        "removing node {}. Do not stop it or delete its data while \"blixard cluster status\" lists it: \
+         the cluster may need its vote.",
+        node.0
+    ));
     client
         .write(|channel, id| {
             let request = v1::RemoveHostRequest { id: Some(id), node: node.0 };
             async move { ClusterServiceClient::new(channel).remove_host(request).await }
         })
         .await?;
-    let status = if wait { wait_until_gone(client, node).await } else { client.status(false).await };
-    if !status.as_ref().is_ok_and(|cluster| member(cluster, node).is_none()) {
-        output.progress(&format!(
-            "warning: the cluster may still need the vote of node {}. Do not stop it or delete its \
-             data while \"blixard cluster status\" lists it.",
-            node.0
-        ));
-    }
-    let cluster = status?;
+    let cluster = if wait { wait_until_gone(client, node).await? } else { client.status(false).await? };
     if let [voter] = voters(&cluster)[..]
         && voters_before > 1
     {

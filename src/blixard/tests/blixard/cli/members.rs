@@ -82,6 +82,7 @@ fn leave_warns_if_a_single_voter_remains() {
         out: NODE  ROLE    HEALTH   CONTACT  LAG  VMS  VCPUS  MEMORY     ADDRESS
         out: 1     leader  healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7001
         out: 2     worker  healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7002
+        err: removing node 3. Do not stop it or delete its data while "blixard cluster status" lists it: the cluster may need its vote.
         err: Only node 1 votes now, so the cluster stops if it fails. Add a host.
         exit: 0
     "#]]);
@@ -101,10 +102,10 @@ fn leave_warns_if_it_ends_before_the_host_has_left() {
         out: 1     leader  healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7001
         out: 2     voter   healthy  0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7002
         out: 3     voter   lost     0ms ago  -    0    0/0    0MiB/0MiB  127.0.0.1:7003
-        err: warning: the cluster may still need the vote of node 2. Do not stop it or delete its data while "blixard cluster status" lists it.
+        err: removing node 2. Do not stop it or delete its data while "blixard cluster status" lists it: the cluster may need its vote.
         exit: 0
         $ cluster leave 2 --timeout 2s
-        err: warning: the cluster may still need the vote of node 2. Do not stop it or delete its data while "blixard cluster status" lists it.
+        err: removing node 2. Do not stop it or delete its data while "blixard cluster status" lists it: the cluster may need its vote.
         err: error[BLX-CLI-003]: node 2 has not left yet, and --timeout is over. The cluster continues. Current state: leaving.
         exit: 6
     "#]]);

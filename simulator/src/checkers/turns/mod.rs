@@ -114,7 +114,7 @@ impl TurnRules {
         ];
         let fine_rules: [Box<dyn Rule>; _] = [
             Box::<chunks::Chunks>::default(),
-            Box::<invites::Invites>::default(),
+            Box::new(invites::Invites::new(stored)),
             Box::<directory::Directory>::default(),
             Box::new(heartbeats::Heartbeats::new(stored, &config)),
             Box::<maintenance::Maintenance>::default(),

@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 /// The time limit for a state of the page that a test waits for.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+/// How often the driver may choose a port that is taken.
+const DRIVER_STARTS_MAX: u32 = 20;
 
 /// A browser with one window. It ends when it is dropped.
 #[derive(Debug)]
@@ -209,18 +211,37 @@ fn installed(program: &str) -> bool {
 }
 
 /// Starts the driver. Returns it with its port.
+///
+/// The driver chooses a port that is free for IPv6, and exits if the same port is taken for IPv4.
 fn start_driver() -> (Child, u16) {
+    for _ in 0..DRIVER_STARTS_MAX {
+        match try_start_driver() {
+            Ok(started) => return started,
+            Err(output) => assert!(output.contains("port not available"), "chromedriver failed:\n{output}"),
+        }
+    }
+    panic!("chromedriver found no free port in {DRIVER_STARTS_MAX} attempts")
+}
+
+/// Starts the driver once. The error has its output and exit status.
+fn try_start_driver() -> Result<(Child, u16), String> {
+    let errors = tempfile::NamedTempFile::new().expect("a temporary file");
     let mut driver = Command::new("chromedriver")
         .arg("--port=0")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(errors.reopen().expect("a writable file"))
         .spawn()
         .expect("chromedriver starts");
     let lines = BufReader::new(driver.stdout.take().expect("its output is piped")).lines();
-    let port = lines.map_while(Result::ok).find_map(|line| {
-        let (_, port) = line.split_once("started successfully on port ")?;
-        port.trim_end_matches('.').parse().ok()
-    });
-    (driver, port.expect("the driver names its port"))
+    let mut output = Vec::new();
+    for line in lines.map_while(Result::ok) {
+        if let Some((_, port)) = line.split_once("started successfully on port ") {
+            return Ok((driver, port.trim_end_matches('.').parse().expect("a port number")));
+        }
+        output.push(line);
+    }
+    output.push(driver.wait().expect("an exit status").to_string());
+    output.push(std::io::read_to_string(errors).unwrap_or_default());
+    Err(output.join("\n"))
 }

@@ -1,10 +1,13 @@
 //! Feature levels: the cluster's level never falls, and is never above what a member announces. A process
 //! below the level applies nothing and gets no lease. In the end, the level is what all members support.
+//! An upgrade reaches the level with keys only with the key of each member.
 
 use std::collections::BTreeMap;
 
-use blixard_node::ids::{NodeId, Revision};
+use blixard_node::ids::{Incarnation, NodeId, Revision};
+use blixard_node::key::Key;
 use blixard_node::level::Level;
+use blixard_node::state::State;
 
 use super::Finding;
 use super::view::NodeView;
@@ -99,6 +102,14 @@ impl FeatureLevel {
             );
             return finding(message, Some(*host));
         }
+        let was_upgraded = level >= Level::KEYS && self.reached.range(..Level::KEYS).next().is_some();
+        if was_upgraded && let Some(host) = members_without_keys(state).next() {
+            let message = format!(
+                "the cluster is at level {level} after entry {}, but has no key of host {}",
+                revision.0, host.0
+            );
+            return finding(message, Some(host));
+        }
         let above =
             self.reached.range(level..).find(|(higher, (since, _))| **higher > level && *since <= revision);
         if let Some((higher, (since, first))) = above {
@@ -124,6 +135,10 @@ impl FeatureLevel {
     ) -> Result<(), String> {
         let (Some(state), own) = (leader.state(), leader.level()) else { return Ok(()) };
         let announced = state.hosts.values().map(|host| host.spec.level()).min().unwrap_or(state.level);
+        // Only a running process can announce its key.
+        let lacks_key =
+            state.level < Level::KEYS && members_without_keys(state).any(|node| !speak.contains_key(&node));
+        let announced = if lacks_key { announced.min(Level(2)) } else { announced };
         if let Some((claimed, by)) = self.claimed.filter(|(claimed, _)| *claimed > state.level) {
             let level = state.level;
             return Err(format!(
@@ -150,10 +165,15 @@ impl FeatureLevel {
     }
 }
 
+/// Hosts of a restored cluster have no incarnation, and are no members until they join again.
+fn members_without_keys(state: &State) -> impl Iterator<Item = NodeId> {
+    let members = state.hosts.iter().filter(|(_, host)| host.incarnation != Incarnation(0));
+    members.filter(|(_, host)| !host.spec.labels.contains_key(Key::LABEL)).map(|(node, _)| *node)
+}
+
 #[cfg(test)]
 mod tests {
     use blixard_node::command::{Action, HostSpec};
-    use blixard_node::ids::Incarnation;
     use blixard_node::spec::Resources;
 
     use super::super::replay::tests::Cluster;
@@ -228,6 +248,16 @@ mod tests {
         cluster.state.level = NEW;
         let wrong = finding(FeatureLevel::default().turned(&cluster, true));
         assert_eq!(wrong, "the cluster is at level 2 after entry 5, but host 2 has announced level 1");
+    }
+
+    #[test]
+    fn upgrade_without_the_key_of_a_member_is_reported() {
+        let (mut checker, mut cluster) = (FeatureLevel::default(), raised());
+        assert_eq!(checker.turned(&cluster, true), Ok(()));
+        (1..=2).for_each(|node| announce(&mut cluster, node, Level::KEYS));
+        cluster.run(Action::RaiseLevel { to: Level::KEYS });
+        let wrong = finding(checker.turned(&cluster, true));
+        assert_eq!(wrong, "the cluster is at level 3 after entry 8, but has no key of host 1");
     }
 
     #[test]

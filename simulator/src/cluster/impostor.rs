@@ -51,7 +51,8 @@ impl Simulation<'_, Cluster> {
     pub(super) fn check_answer_to_stranger(&mut self, host: usize, message: &Message) {
         if let Body::Joined { members } | Body::NotLeader { members, .. } = &message.body
             && self.is_stranger(host)
-            && members.iter().any(|member| member.node == message.from && member.key.is_some())
+            && (matches!(message.body, Body::Joined { .. })
+                || members.iter().any(|member| member.node == message.from && member.key.is_some()))
         {
             self.fail(
                 "access",

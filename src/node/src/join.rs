@@ -120,7 +120,7 @@ impl Join {
         me.identity.cluster != ClusterId(0)
     }
 
-    fn is_asking(&self) -> bool {
+    pub(crate) fn is_asking(&self) -> bool {
         !self.refused && (!self.done || self.doubted)
     }
 

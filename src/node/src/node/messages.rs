@@ -60,6 +60,7 @@ impl Node {
         if !is_member {
             if let Body::Joined { members } = &body
                 && cluster != ClusterId(0)
+                && self.join.is_asking()
             {
                 self.agent.replace_members(members.clone(), Revision(0), ctx);
             }

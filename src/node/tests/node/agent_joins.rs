@@ -55,6 +55,15 @@ fn joining_node_asks_its_peers_in_turn_until_it_has_joined() {
 }
 
 #[test]
+fn refused_node_stores_no_members_of_a_late_welcome() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT).deliver(1, refused(None));
+    agent.deliver(1, Body::Joined { members: members(&[1, 3, 4]) });
+    assert!(!agent.is_joined());
+    assert_eq!(agent.disk.agent.members, []);
+}
+
+#[test]
 fn member_repeats_its_announcement_at_growing_intervals() {
     let mut agent = TestAgent::running(to_run_with_policy(RestartPolicy::Never));
     agent.deliver(1, joined());

@@ -218,6 +218,36 @@ fn level_is_raised_once_and_not_while_a_host_update_is_pending() {
     assert_eq!((leader.state().level, leader.proposed(&raise_to_newest())), (Level::NEWEST, 1));
 }
 
+/// Heartbeats have the level of an upgraded host, but only its `Join` has the key.
+#[test]
+fn level_with_keys_waits_for_the_key_of_each_host() {
+    let mut setup = with_old_host();
+    setup.host(4).spec = offer(4).announcing(Level::FIRST).with_key(None);
+    let mut leader = setup.lead();
+    leader.receive_heartbeat(4);
+    leader.run(SECOND);
+    assert_eq!(leader.state().level, Level(2));
+    leader.turn(join(4, offer(4)));
+    leader.run(SECOND);
+    assert_eq!(leader.state().level, Level::NEWEST);
+}
+
+/// Earlier versions raised the level without waiting for the keys.
+#[test]
+fn leader_without_recorded_keys_asks_for_an_invite() {
+    for is_invited in [false, true] {
+        let mut setup = Setup::new(&[1, 2, 3], 3);
+        (1..=3).for_each(|id| setup.host(id).spec = offer(id).with_key(None));
+        setup.ack_max = SNAPSHOT + 1;
+        let mut leader = setup.lead();
+        assert_eq!(leader.state().hosts[&NodeId(1)].spec.key(), None);
+        let Input::Deliver(message, mut credentials) = join(9, offer(9)) else { unreachable!() };
+        credentials.invited_by.take_if(|_| !is_invited);
+        leader.turn(Input::Deliver(message, credentials));
+        assert_eq!(leader.proposed("add n9"), usize::from(is_invited));
+    }
+}
+
 #[test]
 fn leader_of_an_upgraded_cluster_has_nothing_to_propose() {
     let leader = Setup::new(&[1, 2, 3], 4).lead();

@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::hypervisor::truncate_reason;
 use crate::ids::NodeId;
 use crate::key::{Credentials, Key, NO_INVITE};
+use crate::level::Level;
 use crate::member::Peer;
 use crate::message::Body;
 use crate::probes::Probe;
@@ -80,10 +81,11 @@ impl Leader<'_> {
                  host and let it join again with an empty data directory and a new ID."
             ));
         }
-        let mut keys = self.state.hosts.keys().filter_map(|host| self.state.key_of(*host)).peekable();
-        // After an upgrade, the leader may invite hosts before its own key is recorded.
-        let own = ctx.me.config.host.key();
-        let has_invite = |key| credentials.invited_by.is_some_and(|by| by == key || Some(by) == own);
+        // An earlier version may have raised the level before the leader's own key was recorded.
+        let own = ctx.me.config.host.key().filter(|_| self.state.level >= Level::KEYS);
+        let mut keys =
+            self.state.hosts.keys().filter_map(|host| self.state.key_of(*host)).chain(own).peekable();
+        let has_invite = |key| credentials.invited_by.is_some_and(|by| by == key);
         // In a cluster whose hosts have no keys, every node may join.
         if self.state.member(node).is_none() && keys.peek().is_some() && !keys.any(has_invite) {
             return Err(NO_INVITE.into());

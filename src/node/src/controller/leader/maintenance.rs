@@ -137,7 +137,12 @@ impl Leader<'_> {
         if self.state.level == Level::NEWEST {
             return;
         }
-        let to = self.state.lowest_announced_level().min(ctx.level());
+        let mut to = self.state.lowest_announced_level().min(ctx.level());
+        // A heartbeat announces a level, but no key. Anybody could use the ID of a host whose key is missing.
+        let lacks_key = |host: &Host| host.spec.key().is_none();
+        if self.state.level < Level::KEYS && self.state.hosts.values().any(lacks_key) {
+            to = to.min(Level(Level::KEYS.0 - 1));
+        }
         if to <= self.state.level {
             let ahead = self.state.hosts.values().any(|host| host.spec.level() > self.state.level);
             return ctx.hit_if(ahead, Probe::LevelHeldBack);

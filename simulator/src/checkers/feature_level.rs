@@ -1,6 +1,6 @@
 //! Feature levels: the cluster's level never falls, and is never above what a member announces. A process
 //! below the level applies nothing and gets no lease. In the end, the level is what all members support.
-//! An upgrade reaches the level with keys only with the key of each member.
+//! An upgraded cluster must record each member's key before it reaches level 3.
 
 use std::collections::BTreeMap;
 
@@ -165,7 +165,7 @@ impl FeatureLevel {
     }
 }
 
-/// Hosts of a restored cluster have no incarnation, and are no members until they join again.
+/// Hosts of a restored cluster have no incarnation, and are not members until they join again.
 fn members_without_keys(state: &State) -> impl Iterator<Item = NodeId> {
     let members = state.hosts.iter().filter(|(_, host)| host.incarnation != Incarnation(0));
     members.filter(|(_, host)| !host.spec.labels.contains_key(Key::LABEL)).map(|(node, _)| *node)
@@ -258,6 +258,17 @@ mod tests {
         cluster.run(Action::RaiseLevel { to: Level::KEYS });
         let wrong = finding(checker.turned(&cluster, true));
         assert_eq!(wrong, "the cluster is at level 3 after entry 8, but has no key of host 1");
+    }
+
+    #[test]
+    fn missing_key_may_hold_back_the_level_only_while_its_host_is_down() {
+        let mut cluster = raised();
+        (1..=2).for_each(|node| announce(&mut cluster, node, Level::KEYS));
+        let mut running = BTreeMap::from([(NodeId(1), Level::KEYS)]);
+        assert_eq!(FeatureLevel::default().settled(&cluster, &running), Ok(()));
+        running.insert(NodeId(2), Level::KEYS);
+        let wrong = "all members announce level 3, but the cluster is at 2";
+        assert_eq!(FeatureLevel::default().settled(&cluster, &running), Err(wrong.into()));
     }
 
     #[test]

@@ -63,6 +63,9 @@ async fn move_fails_if_the_vm_starts_on_another_host() {
     let refused = run(&cluster, &["vm", "move", name, "--live", "--no-wait"]);
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("Leave out --no-wait"), "{refused:?}");
+    let ignored = run(&cluster, &["vm", "move", name, "--to", "2", "--no-wait"]);
+    assert_eq!(ignored.status.code(), Some(4), "{ignored:?}");
+    assert!(String::from_utf8_lossy(&ignored.stderr).contains("because it is pending"), "{ignored:?}");
 
     let mut command = Command::new(blixard());
     command.env_clear().args(["vm", "move", name, "--to", "2", "--server", cluster.address(1)]);
@@ -73,6 +76,11 @@ async fn move_fails_if_the_vm_starts_on_another_host() {
     let error: String = lines.collect();
     assert_eq!(moving.wait().unwrap().code(), Some(4), "{error}");
     assert!(error.contains("did not move as requested: it runs on node 3"), "{error}");
+
+    shown(&cluster, &["cluster", "uncordon", "2"]);
+    for host in ["3", "2"] {
+        shown(&cluster, &["vm", "move", name, "--to", host, "--no-wait"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -273,10 +273,20 @@ async fn begin(
     goal: &mut Goal,
     wait: bool,
 ) -> Result<(Written, Restarts), CliError> {
-    if let Goal::Moved { from, live, .. } = goal {
+    if let Goal::Moved { from, to, live, .. } = goal {
         let vm = client.get(check_name(name)?.as_str(), false).await?;
         let vm = if *live { ready_for_live_move(client, output, vm, wait).await? } else { vm };
         *from = vm.assigned.map(|(node, _)| node);
+        // With --live, the VM may be moving already. Otherwise, each move makes a new generation.
+        let must_change = !*live && vm.wanted == Wanted::Running && (to.is_none() || to != from);
+        let written = send(client, name, generation, *goal).await?;
+        if !wait && must_change && written.generation == vm.generation.0 {
+            return Err(CliError::WrongState(format!(
+                "VM \"{name}\" was not moved, because it is {}. Run the command again when it runs.",
+                describe(&vm, 0)
+            )));
+        }
+        return Ok((written, Restarts::default()));
     }
     let mut goal = *goal;
     let mut restarts = Restarts::default();

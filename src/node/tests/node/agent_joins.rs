@@ -1,4 +1,4 @@
-//! How a node joins a cluster, and how it is refused.
+//! How a node joins a cluster.
 
 use blixard_node::Node;
 use blixard_node::codec::encode_state;
@@ -6,37 +6,27 @@ use blixard_node::command::Command;
 use blixard_node::stored::{HardState, Snapshot};
 use blixard_node::time::Now;
 
-use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent, run, running, to_run_with_policy};
+use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent, to_run_with_policy};
 use crate::cluster::{Cluster, config, key_of, members};
 use crate::prelude::*;
 
-const NO_CLUSTER: ClusterId = ClusterId(0);
-const OTHER_CLUSTER: ClusterId = ClusterId(8);
+pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);
+pub(crate) const OTHER_CLUSTER: ClusterId = ClusterId(8);
 
-fn not_leader(leader: Option<NodeId>, others: &[u64]) -> Body {
+pub(crate) fn not_leader(leader: Option<NodeId>, others: &[u64]) -> Body {
     Body::NotLeader { leader, members: members(others) }
 }
 
-fn joined() -> Body {
+pub(crate) fn joined() -> Body {
     Body::Joined { members: Vec::new() }
 }
 
-fn refused(below: Option<Level>) -> Body {
+pub(crate) fn refused(below: Option<Level>) -> Body {
     Body::Refused { reason: "no".into(), below }
 }
 
-fn no_invite() -> Body {
-    let reason = "a new node needs an invite: run \"blixard cluster invite\" on a member, and start this node with the \
-                  command that it prints";
-    Body::Refused { reason: reason.into(), below: None }
-}
-
-fn refused_event() -> Event {
+pub(crate) fn refused_event() -> Event {
     Event::Refused { reason: "no".into() }
-}
-
-fn below_level() -> Event {
-    Event::BelowLevel { cluster: Level(9), own: Level::NEWEST }
 }
 
 #[test]
@@ -52,15 +42,6 @@ fn joining_node_asks_its_peers_in_turn_until_it_has_joined() {
     assert_eq!(agent.join_targets().len(), 4);
     agent.deliver(1, joined());
     assert_eq!(agent.events, [Event::Joined]);
-}
-
-#[test]
-fn refused_node_stores_no_members_of_a_late_welcome() {
-    let mut agent = TestAgent::joining(&[1]);
-    agent.run(INSTANT).deliver(1, refused(None));
-    agent.deliver(1, Body::Joined { members: members(&[1, 3, 4]) });
-    assert!(!agent.is_joined());
-    assert_eq!(agent.disk.agent.members, []);
 }
 
 #[test]
@@ -88,7 +69,7 @@ fn restarted_member_announces_itself_to_the_leader_that_serves_it() {
 const REMOVED: u64 = 4;
 
 /// The disk of a voter whose replica has the hosts 1 and 2, and ends at `revision`.
-fn disk_of_voter(revision: u64) -> Stored {
+pub(crate) fn disk_of_voter(revision: u64) -> Stored {
     let (mut disk, mut state) =
         (TestAgent::open().disk, State::new(CLUSTER, Settings::default(), Revision(1)));
     for ((node, incarnation), index) in [(1, 1), (2, 2), (HOST.0, 5)].into_iter().zip(revision - 2..) {
@@ -104,7 +85,7 @@ fn disk_of_voter(revision: u64) -> Stored {
 }
 
 /// That voter, whose agent has been told of `told` at revision 10. It gets a redirect to `leader`.
-fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent {
+pub(crate) fn redirected_voter(revision: u64, told: Vec<Member>, leader: u64) -> TestAgent {
     let mut disk = disk_of_voter(revision);
     disk.agent.members = told;
     let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
@@ -186,35 +167,6 @@ fn announcement_without_an_answer_is_repeated_each_half_minute() {
 }
 
 #[test]
-fn refused_node_stops_asking() {
-    let mut agent = TestAgent::joining(&[1, 2]);
-    agent.run(INSTANT);
-    agent.deliver(1, refused(None));
-    assert_eq!(agent.events, [refused_event()]);
-    agent.run(secs(5));
-    assert_eq!(agent.join_targets(), [1]);
-    agent.deliver(2, refused(None));
-    assert_eq!(agent.events, [refused_event()], "a second refusal is not reported");
-}
-
-/// The host of a VM that has ended for good was removed while it was down.
-#[test]
-fn removed_host_with_an_ended_vm_is_refused() {
-    let mut agent = TestAgent::running(to_run_with_policy(RestartPolicy::Never));
-    agent.set_running([]).vm_exits(run(1, 1), Exit::Crashed, "").run(SECOND);
-    agent.new_requests();
-    agent.leader = None;
-    agent.deliver(1, refused(None));
-    for _ in 0..4 {
-        agent.run(SECOND + INSTANT);
-        let asked = *agent.join_targets().last().expect("it asks again");
-        agent.deliver(asked, refused(None));
-    }
-    agent.run(secs(5));
-    assert_eq!(agent.events.last(), Some(&refused_event()));
-}
-
-#[test]
 fn joining_node_follows_a_redirect_to_another_member_at_once() {
     let mut agent = TestAgent::joining(&[1, 2, 3]);
     agent.run(INSTANT);
@@ -277,7 +229,7 @@ fn node_without_peers_joins_only_its_own_cluster() {
 }
 
 /// A new process of a member that knows the members 1 to 3.
-fn restarted() -> TestAgent {
+pub(crate) fn restarted() -> TestAgent {
     let agent = TestAgent::open();
     TestAgent::not_joined(agent.disk, agent.now, 2, &[])
 }
@@ -303,57 +255,6 @@ fn member_accepts_answers_to_a_join_only_from_its_own_cluster() {
 }
 
 #[test]
-fn refusal_ends_a_member_only_if_the_next_one_confirms_it() {
-    for (below, event) in [(None, refused_event()), (Some(Level(9)), below_level())] {
-        let mut agent = restarted();
-        agent.run(INSTANT);
-        agent.deliver(1, refused(below)).run(INSTANT);
-        assert_eq!((agent.join_targets(), agent.events.len()), (vec![1, 2], 0));
-        agent.expect_probe(Probe::RefusalUnconfirmed);
-        agent.deliver(2, refused(below));
-        if below.is_none() {
-            assert_eq!(agent.events, [], "its VMs end first");
-            agent.set_running([running(1, 1)]).run(SECOND * 2).expect_requests(["kill 1/1"]);
-            assert_eq!(agent.events, []);
-            agent.complete(Ok(Done::Stopped)).set_running([]).run(SECOND * 2);
-        }
-        assert_eq!(agent.events, [event]);
-    }
-}
-
-#[test]
-fn without_keys_a_redirect_confirms_the_refusal_of_its_leader() {
-    for (leader, listed, confirms) in
-        [(1, &[1, 2][..], true), (3, &[1, 2, 3], false), (1, &[1, 2, HOST.0], false), (1, &[], false)]
-    {
-        let redirect = not_leader(Some(NodeId(leader)), listed);
-        assert_eq!(is_ended_by(redirect, secs(10)), confirms, "to {leader}, with {listed:?}");
-    }
-}
-
-/// Whether a member that has run for `age` ends, if host 1 refuses it and host 2 then gives this answer.
-fn is_ended_by(answer: Body, age: Duration) -> bool {
-    let mut agent = restarted();
-    agent.run(age + INSTANT);
-    for (from, body) in [(1, refused(None)), (2, answer)] {
-        while agent.join_targets().last() != Some(&from) {
-            agent.run(SECOND);
-        }
-        agent.deliver(from, body).run(INSTANT);
-    }
-    agent.disk.agent.must_end_runs
-}
-
-#[test]
-fn directory_without_a_new_member_does_not_confirm_its_refusal() {
-    for answer in [no_invite(), not_leader(Some(NodeId(1)), &[1, 2])] {
-        assert!(!is_ended_by(answer.clone(), secs(5)), "{answer:?}");
-        assert!(is_ended_by(answer.clone(), secs(10)), "{answer:?}");
-    }
-    assert!(is_ended_by(refused(None), Duration::ZERO), "a record of the removal counts at once");
-}
-
-#[test]
 fn without_keys_only_a_worker_with_a_lease_names_its_leader_to_an_unknown_member() {
     for (mut agent, named) in
         [(TestAgent::with_first_heartbeat(), None), (TestAgent::with_lease(), Some(NodeId(1)))]
@@ -370,109 +271,6 @@ fn without_keys_only_a_worker_with_a_lease_names_its_leader_to_an_unknown_member
 }
 
 #[test]
-fn refusals_of_a_single_member_do_not_end_others() {
-    let mut agent = restarted();
-    for _ in 0..10 {
-        agent.run(SECOND);
-        agent.deliver(1, refused(None));
-    }
-    assert!(agent.join_targets().iter().filter(|asked| **asked == 1).count() > 2);
-    // It names another member, which may be itself.
-    agent.deliver(1, not_leader(None, &[8]));
-    for _ in 0..10 {
-        agent.run(SECOND);
-        agent.deliver(1, refused(None)).deliver(8, refused(None));
-    }
-    assert!(agent.join_targets().contains(&8));
-    assert_eq!(agent.events, []);
-}
-
-#[test]
-fn member_that_is_welcome_survives_any_number_of_refusals() {
-    let mut agent = TestAgent::with_lease();
-    for _ in 0..10 {
-        for faulty in [2, 3, 2, 2] {
-            agent.deliver(faulty, refused(None)).deliver(faulty, refused(Some(Level(9))));
-        }
-        let before = agent.join_targets().len();
-        agent.run(SECOND);
-        assert_eq!(agent.join_targets()[before..], [1], "it asks its leader");
-        agent.deliver(1, joined());
-    }
-    assert_eq!(agent.events, [Event::Joined]);
-    let asked = agent.join_targets().len();
-    agent.run(secs(5));
-    assert_eq!(agent.join_targets().len(), asked);
-}
-
-#[test]
-fn joining_node_accepts_a_refusal_from_any_cluster() {
-    for (cluster, answer, events) in [
-        (NO_CLUSTER, joined(), vec![]),
-        (OTHER_CLUSTER, refused(Some(Level(9))), vec![below_level()]),
-        (OTHER_CLUSTER, refused(None), vec![refused_event()]),
-    ] {
-        let mut agent = TestAgent::joining(&[1]);
-        agent.deliver_from_cluster(cluster, 1, answer);
-        assert!(!agent.is_joined());
-        assert_eq!(agent.events, events);
-    }
-}
-
-/// Two members have missed that this one joined.
-#[test]
-fn member_that_is_asked_for_an_invite_stays() {
-    let mut agent = TestAgent::with_lease();
-    agent.run(secs(10));
-    agent.deliver(1, refused(None));
-    for _ in 0..4 {
-        agent.run(SECOND + INSTANT);
-        let asked = *agent.join_targets().last().expect("it asks again");
-        agent.deliver(asked, no_invite());
-    }
-    assert!(!agent.events.iter().any(|event| matches!(event, Event::Refused { .. })), "{:?}", agent.events);
-}
-
-/// The member asks all members in turn, including itself.
-#[test]
-fn own_answer_does_not_cancel_a_refusal() {
-    let before = TestAgent::with_members(&[1, HOST.0, 2]);
-    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
-    // After this answer to its heartbeat, the member knows no leader.
-    agent.run(INSTANT).deliver(1, not_leader(None, &[]));
-    agent.deliver(1, refused(Some(Level(9))));
-    assert_eq!(agent.join_targets(), [1], "its second request went to itself");
-    agent.run(SECOND + INSTANT);
-    assert_eq!((agent.join_targets(), agent.events.len()), (vec![1, 2], 0));
-    agent.deliver(2, refused(Some(Level(9))));
-    assert_eq!(agent.events, [below_level()]);
-}
-
-#[test]
-fn member_warns_once_if_a_single_member_keeps_refusing_its_level() {
-    let before = TestAgent::with_members(&[1, HOST.0, 2]);
-    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
-    for _ in 0..10 {
-        agent.run(SECOND).deliver(1, refused(Some(Level(9))));
-    }
-    assert_eq!(agent.events, [Event::MayBeBelowLevel { from: NodeId(1), cluster: Level(9) }]);
-}
-
-/// Host 2 was removed too, so it never learns of a leader.
-#[test]
-fn removal_is_confirmed_although_another_host_knows_no_leader() {
-    let before = TestAgent::with_members(&[1, 2, 3, HOST.0]);
-    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
-    for _ in 0..10 {
-        agent.run(SECOND).deliver(2, not_leader(None, &[]));
-        for member in [1, 3, 1] {
-            agent.deliver(member, refused(None));
-        }
-    }
-    assert!(agent.disk.agent.must_end_runs, "{:?}", agent.join_targets());
-}
-
-#[test]
 fn new_node_joins_only_the_configured_cluster() {
     for (configured, joined) in [(OTHER_CLUSTER, NO_CLUSTER), (CLUSTER, CLUSTER)] {
         let mut cluster = Cluster::of(1);
@@ -483,17 +281,6 @@ fn new_node_joins_only_the_configured_cluster() {
         cluster.run(secs(3));
         assert_eq!(cluster.node(2).identity().cluster, joined);
     }
-}
-
-#[test]
-fn single_refusal_does_not_count_after_the_member_has_learned_of_others() {
-    let before = TestAgent::with_members(&[1, HOST.0]);
-    let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
-    agent.run(INSTANT);
-    let ack = agent.ack(&agent.last_heartbeat());
-    agent.acknowledge(1, HeartbeatAck { members: crate::cluster::members(&[1, 2, HOST.0]), ..ack });
-    agent.deliver(1, refused(Some(Level(9))));
-    assert!(!agent.events.contains(&below_level()), "{:?}", agent.events);
 }
 
 #[test]
@@ -544,48 +331,6 @@ fn member_does_not_ask_a_host_that_only_its_first_redirect_has_named() {
     agent.deliver(1, refused(None)).run(secs(6));
     let asked = &agent.join_targets()[before..];
     assert!(asked.contains(&2) && !asked.contains(&3), "{asked:?}");
-}
-
-/// All members that it knows may have been replaced.
-#[test]
-fn member_asks_a_configured_peer_after_a_refusal_that_nobody_confirms() {
-    let disk = TestAgent::with_members(&[1, 2]).disk;
-    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[3]);
-    agent.run(INSTANT).deliver(2, refused(None)).run(secs(5));
-    assert!(agent.join_targets().contains(&3), "{:?}", agent.join_targets());
-}
-
-#[test]
-fn refusal_for_a_level_does_not_count_towards_a_removal() {
-    for level in [Level::NEWEST, Level(9)] {
-        let before = TestAgent::open();
-        let mut agent = TestAgent::not_joined(before.disk, before.now, 2, &[]);
-        agent.running = Some(Vec::new());
-        agent.run(INSTANT).deliver(1, refused(Some(level))).run(SECOND + INSTANT);
-        let asked = *agent.join_targets().last().expect("it asks again");
-        assert_ne!(asked, 1);
-        agent.deliver(asked, refused(None)).run(millis(20));
-        assert_eq!(agent.events, [], "{level}");
-    }
-}
-
-#[test]
-fn refusal_of_the_only_member_in_the_directory_does_not_count_if_the_replica_has_more() {
-    let mut disk = disk_of_voter(20);
-    disk.agent.members = members(&[1]);
-    let mut agent = TestAgent::not_joined(disk, Time(0), 2, &[]);
-    agent.run(INSTANT).deliver(1, refused(Some(Level(9)))).run(INSTANT);
-    assert!(!agent.events.contains(&below_level()), "{:?}", agent.events);
-    assert_eq!(agent.join_targets(), [1, 2]);
-}
-
-#[test]
-fn refusal_of_a_member_in_the_replica_counts_although_a_redirect_has_named_it() {
-    let mut agent = redirected_voter(20, members(&[1]), 2);
-    agent.run(INSTANT).deliver(2, refused(Some(Level(9))));
-    assert_eq!(agent.run(secs(2) + INSTANT).join_targets().last(), Some(&1));
-    agent.deliver(1, refused(Some(Level(9))));
-    assert!(agent.events.contains(&below_level()), "{:?}", agent.events);
 }
 
 #[test]

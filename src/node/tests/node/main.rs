@@ -5,6 +5,7 @@
 mod agent_fixture;
 mod agent_joins;
 mod agent_leases;
+mod agent_refusals;
 mod agent_starts;
 mod agent_stops;
 mod basics;

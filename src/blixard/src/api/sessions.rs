@@ -79,11 +79,37 @@ impl Pool {
             if !matches!(reply, Err(RequestError::Unknown { .. })) {
                 break;
             }
-            reply = api.send(request.clone()).await;
+            reply = after_retry(reply, api.send(request.clone()).await);
         }
         if !matches!(reply, Err(RequestError::SessionExpired { .. } | RequestError::Unknown { .. })) {
             self.with(|inner| inner.idle.push(session));
         }
         reply
+    }
+}
+
+/// A refusal of the retry does not show that the earlier attempt had no effect.
+fn after_retry(unknown: Reply, retry: Reply) -> Reply {
+    use RequestError::{BelowLevel, NoLeader, Overloaded, SessionExpired};
+    match retry {
+        Err(NoLeader | Overloaded { .. } | BelowLevel { .. } | SessionExpired { .. }) => unknown,
+        decided => decided,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_node::ids::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn outcome_stays_unknown_until_a_retry_is_decided() {
+        let unknown = Err(RequestError::Unknown { reason: "the leader changed".into() });
+        for refusal in [RequestError::NoLeader, RequestError::SessionExpired { floor: Revision(9) }] {
+            assert_eq!(after_retry(unknown.clone(), Err(refusal)), unknown);
+        }
+        let decided = Err(RequestError::LastHost { node: NodeId(1) });
+        assert_eq!(after_retry(unknown, decided.clone()), decided);
     }
 }

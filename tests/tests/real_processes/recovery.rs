@@ -105,7 +105,8 @@ async fn backup_is_restored_on_another_machine() {
     back_up(&cluster, 1, &file);
     assert!(!contains_secret(&file) && !contains_secret(&cluster.data_dir(1).join("store.redb")));
     cluster.lose_host(1);
-    run(&["restore", path, "--data-dir", &new, "--recovery-key", key.to_str().unwrap()]);
+    let restored = run(&["restore", path, "--data-dir", &new, "--recovery-key", key.to_str().unwrap()]);
+    assert!(String::from_utf8_lossy(&restored.stderr).contains("Power off all hosts that joined"));
     let again = Command::new(blixard()).args(["cluster", "restore", path, "--data-dir", &new]).output();
     assert_eq!(again.unwrap().status.code(), Some(2), "there is a node already");
     cluster.start(2);

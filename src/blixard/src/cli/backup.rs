@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use blixard_node::recovery::read_backup;
+use blixard_node::secrets::{Keyring, Reader};
 use blixard_proto::v1::BackupRequest;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use bytes::Bytes;
@@ -30,6 +31,9 @@ pub(super) async fn run(
     let file = download(client, output).await?;
     let saved = read_backup(&file);
     let saved = saved.map_err(|error| CliError::BadAnswer { reason: error.to_string() })?;
+    if let Some(warning) = secrets_warning(&saved.state.keyring) {
+        output.progress(warning);
+    }
     if path == Path::new("-") {
         // A closed pipe is no error.
         let _ = io::stdout().lock().write_all(&file);
@@ -38,6 +42,22 @@ pub(super) async fn run(
     write(path, &file)
         .map_err(|error| CliError::Usage(format!("cannot write {}: {error}", path.display())))?;
     Ok(Some(SavedState::new(&saved, Some(path))))
+}
+
+/// The leader shares the key for secrets only after it has acknowledged a new recovery key.
+fn secrets_warning(keyring: &Keyring) -> Option<&'static str> {
+    let opens = |key| keyring.copies.iter().any(|copy| copy.reader == Reader { node: Reader::RECOVERY, key });
+    match keyring.recovery {
+        _ if keyring.newest == 0 => None,
+        Some(key) if opens(key) => None,
+        Some(_) => Some(
+            "warning: the newest recovery key does not open this backup. Repeat the backup in a few seconds.",
+        ),
+        None => Some(
+            "warning: no recovery key opens the secrets in this backup. \
+             Run \"blixard cluster recovery-key FILE\", and repeat the backup.",
+        ),
+    }
 }
 
 async fn download(client: &mut Client, output: Output) -> Result<Bytes, CliError> {
@@ -85,4 +105,26 @@ fn write(path: &Path, content: &[u8]) -> io::Result<()> {
         let _ = fs::remove_file(draft);
     }
     written
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_node::key::Key;
+    use blixard_node::secrets::{KeyCopy, Sealed};
+
+    use super::*;
+
+    #[test]
+    fn warns_unless_the_newest_recovery_key_opens_the_secrets() {
+        let (old, new) = (Key([1; 32]), Key([2; 32]));
+        let reader = Reader { node: Reader::RECOVERY, key: old };
+        let warning = |recovery| {
+            let copies = vec![KeyCopy { reader, by: old, sealed: Sealed::default() }];
+            secrets_warning(&Keyring { newest: 1, copies, earlier: Vec::new(), recovery })
+        };
+        assert_eq!(secrets_warning(&Keyring::default()), None);
+        assert_eq!(warning(Some(old)), None);
+        assert!(warning(Some(new)).unwrap().contains("in a few seconds"));
+        assert!(warning(None).unwrap().contains("recovery-key FILE"));
+    }
 }

@@ -182,7 +182,8 @@ fn begin_cluster(
     let stored = stored.map_err(|error| CliError::Usage(reason(error)))?;
     store::replace(dir.path(), stored).map_err(|error| refused(error.code(), &error))?;
     output.progress(&format!(
-        "Created cluster {:016x} with node {}. Start \"blixard node\" with --data-dir {}.",
+        "Created cluster {:016x} with node {}. Power off all hosts that joined the old cluster after revision \
+         {revision}, or VMs may run twice. Then start \"blixard node\" with --data-dir {}.",
         cluster.0,
         first.0,
         dir.path().display()
@@ -190,8 +191,8 @@ fn begin_cluster(
     if !others.is_empty() {
         output.progress(&format!(
             "No VM runs until all other hosts have joined or are marked lost: {}. For each of them, run \"blixard \
-             cluster invite ID\" or \"blixard cluster mark-lost ID\". Hosts that joined the old cluster after revision \
-             {revision} must be off, or join too.",
+             cluster invite ID\" or \"blixard cluster mark-lost ID\". Before that, stop each VM whose volumes have \
+             moved since revision {revision}: it would start with the old ones.",
             others.join(", ")
         ));
     }

@@ -21,5 +21,7 @@ words! {
         ListIncomplete = "list-incomplete",
         /// Hypervisors report a VM as stopped as soon as they have asked it to stop.
         StopToldEarly = "stop-told-early",
+        /// Hypervisors wait again for a VM that has arrived and ended, and give up its disks for that.
+        ArrivalForgotten = "arrival-forgotten",
     }
 }

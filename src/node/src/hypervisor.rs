@@ -64,6 +64,9 @@ pub enum HypervisorRequest {
     },
     /// Start the VM like `Start`, but let it wait for its memory and disks, which another host sends. It is
     /// listed as starting until then, and as paused afterwards. It executes nothing before a `Resume`.
+    ///
+    /// Must fail if this run has arrived before, even after a reboot. The cluster may have completed the
+    /// move, and then the disks here are the ones that count.
     Receive { run: Run, name: VmName, spec: Arc<VmSpec>, artifact: Option<String>, deadline: Time },
     /// Send the VM with its memory and disks to another host, which receives it under `epoch`. It runs
     /// meanwhile.

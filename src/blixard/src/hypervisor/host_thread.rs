@@ -166,8 +166,9 @@ impl HostThread {
                 self.start_vm(op, run, (&name, &spec, artifact.as_deref()), deadline, Backend::plan);
             }
             HypervisorRequest::Receive { run, name, spec, artifact, deadline } => {
-                // If the move fails, old disks of the VM are removed. If this fails, the next move says what to do.
-                let _ = self.state.used_volumes.remove(&name);
+                if let Err(error) = self.release_disks(run, &name) {
+                    return self.complete(op, Err(error));
+                }
                 self.start_vm(op, run, (&name, &spec, artifact.as_deref()), deadline, Backend::plan_receiver);
             }
             HypervisorRequest::Send { run, to, epoch } => self.send_vm(op, run, to, epoch),
@@ -201,6 +202,19 @@ impl HostThread {
 
     fn running_vm(&mut self, run: Run) -> Option<&mut RunningVm> {
         self.running.get_mut(&run.vm).filter(|vm| vm.run == run)
+    }
+
+    /// Allows another host to overwrite the disks of a VM, unless they may be in use.
+    fn release_disks(&self, run: Run, name: &VmName) -> Result<(), HypervisorError> {
+        if let Some(vm) = self.running.get(&run.vm) {
+            return Err(HypervisorError::AlreadyRunning { epoch: vm.run.epoch });
+        }
+        if arrival::has_arrived(&super::volumes::folder(self.state.root(), name), run) {
+            return Err(HypervisorError::Start { reason: "it has arrived before, and ended since".into() });
+        }
+        // If the move fails, old disks of the VM are removed. If this fails, the next move says what to do.
+        let _ = self.state.used_volumes.remove(name);
+        Ok(())
     }
 
     fn start_vm(
@@ -449,7 +463,7 @@ impl HostThread {
         vm.flush();
         if vm.phase == Phase::Running
             && let Some(arrival) = &mut vm.arrival
-            && let Some(result) = arrival.advance(&self.state.root().join("volumes").join(&vm.name))
+            && let Some(result) = arrival.advance(&self.state.root().join("volumes").join(&vm.name), vm.run)
             && let Some(op) = vm.start.take()
         {
             if let Ok(name) = VmName::new(&vm.name)

@@ -11,15 +11,17 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration as StdDuration;
 
-use crate::host::{self, Kind, RUN, Setup, entries, eventually, is_skipped, name, signal, spec};
+use crate::host::{self, Kind, LEASE, RUN, Setup, entries, eventually, is_skipped, name, signal, spec};
 use blixard::hypervisor::{qemu, tool};
 use blixard::supervise::boot_time;
 use blixard_node::hypervisor::{Done, Exit, HypervisorError, HypervisorRequest};
+use blixard_node::input::Input;
 use blixard_node::secrets::Secrets;
 use blixard_node::spec::{Port, Protocol, VmSpec};
-use blixard_node::time::Duration;
+use blixard_node::time::{Duration, Time};
 use blixard_runtime::hypervisor_conformance::Guest;
 use rustix::process::Signal;
+use serde_json::json;
 
 const PROGRAMS: [&str; 3] = ["qemu-system-x86_64", "as", "ld"];
 
@@ -108,6 +110,37 @@ fn stop_presses_power_button_and_then_kills() {
     let took = (boot_time() - stopped_at) / 1_000_000;
     assert!((400..1_500).contains(&took), "{took} ms: QEMU quits after the grace period");
     host.assert_nothing_left();
+}
+
+/// The cluster may have completed the move, although the agent does not know that yet.
+#[test]
+fn repeated_receive_keeps_the_disks_that_have_arrived() {
+    let (Some(mut old), Some(mut new)) = (new_host(), new_host()) else { return };
+    let [sent, spec] = [&old, &new].map(|host| host.vm("", "disks = [{ volume = 'data', size = '1MiB' }]"));
+    let [from, to] = [&old, &new].map(|host| host.state().join("volumes").join(name(RUN).as_str()));
+    let receive = || {
+        let (spec, deadline) = (Arc::new(spec.clone()), Time(boot_time()) + LEASE);
+        HypervisorRequest::Receive { run: RUN, name: name(RUN), spec, artifact: None, deadline }
+    };
+    assert_eq!(old.start(RUN, &sent), Ok(Done::Started));
+    new.prepare(RUN, &spec).unwrap();
+    new.submit(receive());
+    let socket = to.join("memory.sock");
+    eventually("QEMU waits for the memory", || socket.exists());
+    let migrate =
+        json!({ "execute": "migrate", "arguments": { "uri": format!("unix:{}", socket.display()) } });
+    let mut monitor = UnixStream::connect(from.join("monitor.sock")).unwrap();
+    writeln!(monitor, "{}\n{migrate}", json!({ "execute": "qmp_capabilities" })).unwrap();
+    assert!(matches!(new.next(), Input::HypervisorDone { result: Ok(Done::Received), .. }));
+    assert_eq!(new.call(HypervisorRequest::Kill { run: RUN }), Ok(Done::Stopped));
+    let data = vec![7; 1 << 20];
+    fs::write(to.join("data.raw"), &data).unwrap();
+
+    new.reopen();
+    let refused = new.call(receive()).unwrap_err().to_string();
+    assert!(refused.contains("has arrived before"), "{refused}");
+    assert_eq!(new.start(RUN, &spec), Ok(Done::Started));
+    assert!(fs::read(to.join("data.raw")).unwrap() == data);
 }
 
 #[test]

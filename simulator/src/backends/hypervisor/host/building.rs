@@ -27,6 +27,8 @@ pub(super) struct Building {
     locked_until: Time,
     /// The VMs whose volumes are replaced by those of another host. They do not start meanwhile.
     locked: BTreeSet<VmId>,
+    /// The last run of each VM that has arrived from another host.
+    pub(super) arrived: BTreeMap<VmId, Run>,
     /// The disk for builds, volumes and records is full until then.
     full_until: Time,
 }

@@ -2,15 +2,19 @@
 
 use blixard_node::hypervisor::{Done, HypervisorError, Run, RunState};
 use blixard_node::ids::{Epoch, NodeId, VmId};
+use blixard_node::rng::Rng;
 use blixard_node::spec::{Resources, VmName};
 use blixard_node::time::{Duration, Time};
 
 use super::ends::not_running;
-use super::{Call, Due, SimHypervisor, Slot, StartFate, start_error};
+use super::{Call, Cause, Due, SimHypervisor, Slot, StartFate, start_error};
 use crate::backends::hypervisor::Fact;
+use crate::faulty_backend::FaultyBackend;
 
 /// Until the next host is ready, and while the hypervisor is frozen, it tries again after this time.
 const RETRY: Duration = Duration::from_millis(100);
+/// The stream that decides which VMs die just after they have arrived.
+const DIES_ON_ARRIVAL: u64 = 0xa441;
 
 /// A part of a VM, on its way from one hypervisor to another.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +64,15 @@ impl SimHypervisor {
         deadline: Time,
     ) {
         let vm = run.vm;
+        if self.building.arrived.get(&vm) == Some(&run)
+            && self.faulty != Some(FaultyBackend::ArrivalForgotten)
+        {
+            return self.answer(now, call, Err(start_error("it has arrived before")));
+        }
+        if self.volumes_written(vm).is_some() {
+            // The other host overwrites them, so their data is lost.
+            self.replace_volumes(vm, &name, now);
+        }
         self.add_run((run, name), resources, deadline, (call, StartFate::Works));
         if let Some(slot) = self.runs.get_mut(&vm) {
             slot.halted = true;
@@ -75,16 +88,22 @@ impl SimHypervisor {
         if !parcel.is_last {
             return slot.is_some();
         }
-        let Some(((call, _), name)) = slot.and_then(|slot| {
+        let Some(((call, _), name, token)) = slot.and_then(|slot| {
             slot.state = RunState::Paused;
-            Some((slot.start.take()?, slot.name.clone()))
+            Some((slot.start.take()?, slot.name.clone(), slot.token))
         }) else {
             return false;
         };
         if let Some(written) = parcel.volumes {
             self.replace_volumes(run.vm, &name, written);
         }
+        self.building.arrived.insert(run.vm, run);
         self.answer(now, call, Ok(Done::Received));
+        let rng = &mut Rng::new(now.0, DIES_ON_ARRIVAL);
+        if self.faults.supervisor_dies.draw(rng) {
+            let dies = Due::Dies { vm: run.vm, token, cause: Cause::SupervisorDeath };
+            self.schedule(now + self.faults.stop.draw(rng), dies);
+        }
         true
     }
 

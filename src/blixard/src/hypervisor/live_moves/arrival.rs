@@ -1,19 +1,23 @@
 //! The disks of a VM that comes from another host.
 //!
 //! Until all of them are here, they are a mixture of old and new data. So a file marks them as incomplete,
-//! and nobody uses them.
+//! and nobody uses them. Afterwards, a link names the run that they came with.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
-use blixard_node::hypervisor::HypervisorError;
+use blixard_node::hypervisor::{HypervisorError, Run};
 use blixard_node::spec::VmName;
 use tracing::warn;
 
 use crate::hypervisor::volume_lock::VolumeLock;
 use crate::hypervisor::volumes;
+
+/// Names the last run that has arrived. It is a link, because every regular file counts as a disk.
+const ARRIVED: &str = ".arrived";
 
 /// The last step of an arrival. Another thread makes it, because it waits for the disk.
 #[derive(Debug, Default)]
@@ -29,14 +33,18 @@ impl Arrival {
     }
 
     /// Makes the last step, because QEMU has received everything. Returns its result once.
-    pub(in crate::hypervisor) fn advance(&mut self, folder: &Path) -> Option<Result<(), HypervisorError>> {
+    pub(in crate::hypervisor) fn advance(
+        &mut self,
+        folder: &Path,
+        run: Run,
+    ) -> Option<Result<(), HypervisorError>> {
         if self.is_complete {
             return None;
         }
         match &self.last_step {
             None => {
                 let folder = folder.to_owned();
-                self.last_step = Some(thread::spawn(move || volumes::set_complete(&folder)));
+                self.last_step = Some(thread::spawn(move || record(&folder, run)));
                 None
             }
             Some(step) if !step.is_finished() => None,
@@ -51,6 +59,24 @@ impl Arrival {
             }
         }
     }
+}
+
+fn link_target(run: Run) -> PathBuf {
+    format!("{}.{}", run.vm, run.epoch).into()
+}
+
+/// Whether the disks in the folder of a VM came with this run.
+pub(in crate::hypervisor) fn has_arrived(folder: &Path, run: Run) -> bool {
+    fs::read_link(folder.join(ARRIVED)).is_ok_and(|target| target == link_target(run))
+}
+
+fn record(folder: &Path, run: Run) -> io::Result<()> {
+    // After a restart, the daemon repeats the last step for disks that are complete.
+    if volumes::is_incomplete(folder) {
+        let _ = fs::remove_file(folder.join(ARRIVED));
+        symlink(link_target(run), folder.join(ARRIVED))?;
+    }
+    volumes::set_complete(folder)
 }
 
 /// Removes the disks of a VM that has not arrived.
@@ -84,6 +110,8 @@ pub(in crate::hypervisor) fn discard_all_but(state_dir: &Path, running: &[&str])
 mod tests {
     use std::time::{Duration, Instant};
 
+    use blixard_node::ids::{Epoch, VmId};
+
     use super::*;
 
     fn until(is_so: impl Fn() -> bool) {
@@ -108,12 +136,14 @@ mod tests {
         set_incomplete(db);
         set_incomplete(web);
         assert_eq!(volumes::kept(db).unwrap(), None);
-        let mut arrival = Arrival::default();
-        let mut result = arrival.advance(db);
+        let (mut arrival, run) = (Arrival::default(), Run { vm: VmId(7), epoch: Epoch(2) });
+        let mut result = arrival.advance(db, run);
         while result.is_none() {
-            result = arrival.advance(db);
+            result = arrival.advance(db, run);
         }
         assert!(result == Some(Ok(())) && arrival.is_complete && volumes::kept(db).unwrap().is_some());
+        assert!(has_arrived(db, run) && !has_arrived(db, Run { epoch: Epoch(4), ..run }));
+        assert_eq!(volumes::kept_files(db).unwrap().len(), 1, "the link is not a disk");
         set_incomplete(db);
         discard_all_but(state.path(), &["db"]);
         until(|| !web.exists());

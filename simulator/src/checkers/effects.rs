@@ -114,6 +114,12 @@ impl Entry<'_> {
             (was_paused_there && new.phase != Phase::Paused, "no longer counts as paused"),
             (must_move && new.receiver.is_none(), "does not begin to move"),
             (gives_up && !self.breaks_move(old, new), "gives up its move without a reason"),
+            (
+                state.level >= Level(7)
+                    && new.volumes_on != old.volumes_on
+                    && new.volumes_on.is_some_and(|node| !new.hosts.contains(&node)),
+                "gets volumes that its deletion would not remove",
+            ),
             (must_leave, "stays on its old host"),
             (new.volumes_on.is_some_and(lacks_volumes), "is bound to a host that has no volumes of it"),
             (

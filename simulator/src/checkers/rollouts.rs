@@ -6,7 +6,9 @@ use blixard_node::state::RolloutStep::{Cancelled, Failed, Restarting, Verifying,
 use blixard_node::state::{State, Vm};
 
 use super::Finding;
-use super::model::updates::{TURN, has_failed, is_healthy, needs_restart, next_spec, others_at, step};
+use super::model::updates::{
+    TURN, has_failed, is_healthy, needs_restart, next_spec, others_at, skips_failover, step,
+};
 use super::model::{host_of, is_lost, should_run};
 
 /// Checks the change of a VM. `applied` is the VM to which a client has given a spec in this entry.
@@ -63,6 +65,7 @@ fn at_rest(state: &State, vm: &Vm) -> Option<&'static str> {
     let is_late = match rollout.step {
         Waiting if should_run(vm) => !others(&[Restarting, Verifying]),
         Waiting => vm.assigned.is_none() || vm.wanted == Wanted::Running,
+        Restarting if skips_failover(state, vm) => true,
         Restarting => host_of(vm).is_none_or(|host| can_stop && !is_lost(state, host)),
         Verifying => is_healthy(vm) || has_failed(vm),
         Failed => others(&[Waiting]),

@@ -15,7 +15,7 @@ use blixard_node::state::sessions::Answer;
 use blixard_node::state::{Host, RolloutStep, State, Vm};
 
 use super::model::updates::{next_spec, step};
-use super::model::{home, hosts_of, should_run};
+use super::model::{home, hosts_of, needs_host, should_run};
 use super::{Finding, addresses, rollouts};
 use crate::workload::write_of;
 
@@ -130,7 +130,7 @@ pub(super) fn check(
         };
         if old != new
             && let Some(why) =
-                if is_refused { Some("although it was refused".into()) } else { vm(command, old, new) }
+                if is_refused { Some("although it was refused".into()) } else { vm(state, command, old, new) }
         {
             return Err(wrong(format!("changed VM {name}: {why}")));
         }
@@ -226,7 +226,7 @@ fn forgets_volumes(command: &Command, old: &Vm, new: Option<&Vm>) -> bool {
 }
 
 /// The first change of a VM that the command does not allow.
-fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
+fn vm(state: &State, command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     use Cause as C;
     let cause = match cause(command, old) {
         C::Other if old.rollout.is_some() => C::Rollout,
@@ -241,6 +241,8 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     let by_client = [C::Start, C::Stop, C::Delete, C::Update, C::Apply, C::Pause, C::Move, C::MoveLive];
     let (was_on, is_on) = (old.assigned.map(|(node, _)| node), new.assigned.map(|(node, _)| node));
     let starts = new.assigned.is_some() && new.assigned != old.assigned;
+    let is_updated = rolls_out || cause == C::Apply;
+    let loses_host = was_on.is_some() && is_on.is_none() && !(is_updated && needs_host(state, old));
     let rules: [(&str, bool, &[Cause]); 19] = [
         ("its spec", old.spec != new.spec && !rolls_out, &[C::Update, C::Apply]),
         ("it is to pause", !old.paused && new.paused, &[C::Pause]),
@@ -251,11 +253,7 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
         ("it is not deleted any more", old.deleting && !new.deleting, &[]),
         ("it gets a host", was_on.is_none() && is_on.is_some(), &[C::Start, C::Assign]),
         ("it gets another host", starts && was_on.is_some(), &[C::Assign, C::Report]),
-        (
-            "it loses its host",
-            was_on.is_some() && is_on.is_none(),
-            &[C::Stop, C::Delete, C::Report, C::Host, C::Choose],
-        ),
+        ("it loses its host", loses_host, &[C::Stop, C::Delete, C::Report, C::Host, C::Choose]),
         ("it is on its host under another epoch", starts && was_on == is_on, &[C::Assign]),
         ("its epoch", old.epoch != new.epoch, &[C::Start, C::Assign, C::MoveLive]),
         ("it gets an artifact", old.artifact.is_none() && new.artifact.is_some(), &[C::Report]),
@@ -293,10 +291,7 @@ fn vm(command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     let wrong = [
         (adjusts && should_run(old) != should_run(new), "it starts or ends"),
         (ends && lacks_report(Phase::Exited), "its newest generation has not exited"),
-        (
-            is_on.is_none() && was_on.is_some() && lacks_report(Phase::Stopped),
-            "its newest generation has not stopped",
-        ),
+        (loses_host && lacks_report(Phase::Stopped), "its newest generation has not stopped"),
         (
             old.artifact.is_some() && new.artifact.is_some() && old.artifact != new.artifact,
             "another artifact",

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use blixard_node::ids::{ClusterId, Incarnation, NodeId};
 use blixard_node::level::Level;
 use blixard_node::recovery::{SavedState, without_cluster};
-use blixard_node::spec::{Phase, Wanted};
+use blixard_node::spec::{FailoverPolicy, Phase, Wanted};
 use blixard_node::state::{Host, State, Vm};
 use blixard_node::stored::{Identity, Stored};
 use blixard_node::time::Duration;
@@ -221,11 +221,18 @@ fn is_kept(vm: &Vm, kept: &Vm) -> bool {
         // A VM that was stopping gets the spec that waited for that.
         kept.assigned.is_none() && kept.spec == *vm.newest_spec()
     };
+    // As after any loss of its host, a movable VM takes its turn in a roll-out at once.
+    let is_movable = vm.spec.failover == FailoverPolicy::Move
+        && !kept.spec.local_volume
+        && vm.volumes_on.is_none()
+        && vm.phase != Phase::Paused;
+    let waits_for_spec = |vm: &Vm| vm.rollout.as_ref().is_some_and(|rollout| rollout.spec.is_some());
+    let is_updated = waits_for_spec(vm) && !waits_for_spec(kept) && kept.spec == *vm.newest_spec();
     has_spec
         && (fixed(kept), &kept.hosts) == (fixed(vm), &vm.hosts)
         && kept.epoch > vm.epoch
         && (vm.ended.is_none() || kept.ended == vm.ended)
-        && (!should_run || place(kept) == place(vm))
+        && (!should_run || place(kept) == place(vm) || is_movable && is_updated && kept.assigned.is_none())
 }
 
 /// The newest state, or an older one as from a backup.

@@ -80,3 +80,8 @@ pub(in crate::checkers) fn needs_restart(vm: &Vm, new: &Arc<VmSpec>) -> bool {
     after.spec = new.clone();
     followed != **new || super::runs_on(vm) && !super::runs_on(&after)
 }
+
+/// Whether the VM leaves a lost host for its update. That must not bind it to this host.
+pub(in crate::checkers) fn skips_failover(state: &State, vm: &Vm) -> bool {
+    super::needs_host(state, vm) && next_spec(vm).is_some_and(|next| !next.local_volume)
+}

@@ -202,8 +202,11 @@ fn grow(state: &State, name: &VmName, bytes: u64) -> Result<(), Error> {
 fn remove(state: &State, node: NodeId) -> Result<(), Error> {
     let is_last = state.hosts.iter().all(|(other, host)| *other == node || host.leaving);
     refuse_if(is_last, || Error::LastHost { node })?;
+    let has_disks = state.level >= Level(7) && !is_lost(state, node);
+    let is_unbound = |vm: &Vm| host_of(vm).or(home(vm)).is_none() && !vm.deleting;
     let needs = |vm: &Vm| {
         host_of(vm).or(home(vm).filter(|_| !vm.deleting)) == Some(node)
+            || (has_disks && is_unbound(vm) && super::keepers(state, vm).contains(&node))
             || vm.purging.contains(&node)
             || (vm.receiver.is_some_and(|(to, _)| to == node) && state.level >= Level::EMPTY_LEAVERS)
     };

@@ -374,6 +374,10 @@ impl LocalVm {
             self.failures = 0;
         }
         if let Some((assigned, spec)) = self.assigned() {
+            if self.run().is_some_and(|run| run != assigned.run) {
+                // The run of another epoch was about to be killed.
+                return self.set_state(VmState::Idle, now);
+            }
             let restarts = match (spec.restart, exit) {
                 (_, Exit::DeadlinePassed) => return self.set_state(VmState::Idle, now),
                 (RestartPolicy::Always, _) => true,

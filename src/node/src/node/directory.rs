@@ -77,6 +77,12 @@ impl Node {
             && self.controller.leader().is_none()
     }
 
+    /// Whether a leader serves the agent from a newer state, and does not update the replica.
+    pub(super) fn is_replica_left_behind(&self) -> bool {
+        self.is_served_as_worker()
+            && self.state().is_some_and(|state| state.revision < self.assignments_revision())
+    }
+
     /// Whether the replica says that a host was removed. That stays true, however old the replica is.
     pub(super) fn is_removed(&self, node: NodeId) -> bool {
         self.state().is_some_and(|state| state.removed.contains(&node))

@@ -28,6 +28,7 @@ impl Node {
         let leader = self.other_leader();
         let requester = Requester { caller: Some(caller), reply_to: ReplyTo::Local(ticket) };
         let has_roles = self.hosts_have_keys();
+        let is_left_behind = self.is_replica_left_behind();
         let is_removed = self.is_user_of_removed_host(requester.caller);
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         if is_removed {
@@ -46,6 +47,7 @@ impl Node {
         }
         if let Request::Read { read, consistency: Consistency::Stale } = &request
             && self.controller.is_replica()
+            && !is_left_behind
         {
             let reply = self.controller.read(requester.caller, read, ctx);
             return ctx.answer(requester, reply);

@@ -94,7 +94,7 @@ impl Keyring {
 
     /// The change after which all `readers` can open the keyring, and only members can read new secrets.
     ///
-    /// `unique` are two numbers that no other entry of the log has: the leader's term, and one within it.
+    /// `unique` are two numbers that nothing else was sealed with: the leader's term, and one within it.
     #[must_use]
     pub fn next_change(
         &self,

@@ -404,6 +404,7 @@ impl Apply<'_> {
         let vms = (host.vms.len() + stopped + purging) as u64;
         let vms =
             vms + if self.state.level >= Level::EMPTY_LEAVERS { host.receiving.len() as u64 } else { 0 };
+        let vms = vms + self.state.may_start_with_volumes_on(node).count() as u64;
         if vms > 0 {
             return Err(RequestError::HostBusy { node, vms });
         }

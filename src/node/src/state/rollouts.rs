@@ -104,6 +104,10 @@ impl Apply<'_> {
             }
             Restarting if vm.has_ended() => self.stop_rollout(name, Some(Cancelled)),
             Restarting if is_free => self.take_new_spec(name, (!group.is_empty()).then_some(Verifying)),
+            // A local volume would bind the VM to the lost host.
+            Restarting if self.state.is_unplaced(vm) && !vm.newest_spec().local_volume => {
+                self.leave_lost_host(name);
+            }
             Restarting => self.stop_for_update(name),
             Verifying if has_failed(vm) => self.stop_rollout(name, Some(Failed)),
             Verifying if has_passed(vm) => {
@@ -133,6 +137,13 @@ impl Apply<'_> {
             self.state.rollouts.at(&rollout.group, RolloutStep::Waiting).cloned().collect();
         waiting.iter().for_each(|other| self.set_step(other, Some(RolloutStep::Cancelled)));
         self.set_step(name, step);
+    }
+
+    /// The VM does not wait for a failover, because its old spec may fit on no other host.
+    fn leave_lost_host(&mut self, name: &VmName) {
+        let Some((node, _)) = self.state.vm(name).and_then(|vm| vm.assigned) else { return };
+        self.state.with_vm(name, |vm| vm.assigned = None);
+        self.mark_changed(node);
     }
 
     fn stop_for_update(&mut self, name: &VmName) {

@@ -28,6 +28,14 @@ impl State {
         self.hosts.get(&node).is_some_and(|host| host.keeps_volumes_of(vm))
     }
 
+    /// The VMs that are bound to no host yet, and have volumes on this one. Those on a lost host do not count.
+    pub(super) fn may_start_with_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
+        let host = self.hosts.get(&node).filter(|host| !host.lost && self.level >= Level::NEW_VOLUMES);
+        let kept = host.into_iter().flat_map(|host| &host.volumes).flat_map(VolumeList::iter);
+        let vms = kept.filter_map(|kept| self.vm(&kept.vm));
+        vms.filter(|vm| vm.home().is_none() && vm.assigned.is_none() && !vm.deleting)
+    }
+
     /// The volumes of one VM or of all, as clients see them.
     pub(crate) fn volume_views(&self, vm: Option<&VmName>) -> Vec<VolumeView> {
         let range =
@@ -129,6 +137,9 @@ impl Apply<'_> {
         }
         self.state.with_vm(name, |vm| {
             vm.volumes_on = Some(node);
+            if self.now.level >= Level::NEW_VOLUMES {
+                vm.hosts.insert(node);
+            }
             if host.is_some_and(|host| host != node) {
                 vm.assigned = None;
                 let phase = if vm.wanted == Wanted::Running { Phase::Lost } else { Phase::Stopped };

@@ -1,6 +1,9 @@
 //! VMs that exit and are not to be restarted, such as jobs that run once.
 
-use crate::agent_fixture::{TTL, TestAgent, prepared, run, running, to_run_with_policy, to_stop};
+use crate::agent_fixture::{
+    CLUSTER, TTL, TestAgent, at_generation, exited, message_from, prepared, run, running, to_run_with_policy,
+    to_stop,
+};
 use crate::leader_fixture::Setup;
 use crate::prelude::*;
 use crate::state_fixture::{TestState, host};
@@ -231,4 +234,17 @@ fn list_from_before_an_exit_still_shows_another_run() {
     agent.run(millis(100)).vm_exits(run(1, 1), Exit::Crashed, "").complete_list(0, vec![running(1, 2)]);
     agent.leader = Some(NodeId(1));
     agent.assign(vec![to_stop(1, 2)]).run(secs(2)).expect_requests(["stop 1/2"]);
+}
+
+#[test]
+fn exit_of_an_older_epoch_does_not_end_the_new_assignment() {
+    let job = to_run_with_policy(RestartPolicy::Never);
+    let mut agent = TestAgent::running(job.clone());
+    agent.leader = None;
+    agent.run(SECOND);
+    let ack = agent.ack(&agent.last_heartbeat());
+    let assignments = Some(vec![at_generation(4, Assignment { run: run(1, 2), ..job })]);
+    let ack = HeartbeatAck { assignments, revision: Revision(ack.revision.0 + 9), ..ack };
+    let ack = message_from(CLUSTER, 1, Body::HeartbeatAck(Box::new(ack)));
+    agent.turn_of(vec![ack, exited(run(1, 1), Exit::Crashed, "")]).expect_requests(["start 1/2"]);
 }

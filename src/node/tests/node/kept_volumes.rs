@@ -157,3 +157,30 @@ fn volumes_that_were_prepared_without_a_lease_are_reported() {
     agent.acknowledge(1, ack).run(SECOND).expect_requests([]);
     assert!(agent.last_heartbeat().volumes.is_some_and(|list| list.of(&name("vm1")).is_some()));
 }
+
+#[test]
+fn deletion_removes_volumes_that_the_vm_has_never_run_with() {
+    for has_run in [true, false] {
+        let mut state = three_hosts();
+        if has_run {
+            state.run("db", spec(), 2);
+            state.stop_and_confirm("db");
+        } else {
+            state.create("db", spec());
+        }
+        record(&mut state, 3, &["db"]);
+        choose(&mut state, "db", 3).unwrap();
+        state.delete("db", false);
+        assert!(matches!(&state.assignments(NodeId(3))[..], [only] if only.purge));
+    }
+}
+
+#[test]
+fn host_with_imported_volumes_of_a_new_vm_is_removed_only_if_it_is_lost() {
+    let mut state = three_hosts();
+    record(&mut state, 3, &["db"]);
+    state.create("db", spec());
+    assert_eq!(state.write(remove_host(3)), Err(RequestError::HostBusy { node: NodeId(3), vms: 1 }));
+    state.mark_lost(3);
+    assert_eq!(state.write(remove_host(3)), Ok(Generation(0)));
+}

@@ -232,6 +232,33 @@ fn level_with_keys_waits_for_the_key_of_each_host() {
     assert_eq!(leader.state().level, Level::NEWEST);
 }
 
+/// The host would be added after the level has risen.
+#[test]
+fn stranger_is_not_added_while_the_level_with_keys_is_pending() {
+    let mut leader = with_old_host().lead();
+    leader.ack_max = leader.last_index() + 1;
+    leader.turn(join(4, offer(4)));
+    leader.run(millis(200));
+    assert_eq!((leader.state().level, leader.proposed(&raise_to_newest())), (Level::FIRST, 1));
+    let Input::Deliver(message, _) = join(9, offer(9).with_key(None)) else { unreachable!() };
+    leader.turn(Input::Deliver(message, Credentials::default()));
+    assert_eq!(leader.proposed("add n9"), 0);
+}
+
+/// A backup may list a host that was stolen later.
+#[test]
+fn restored_cluster_accepts_invites_only_from_hosts_that_have_joined_again() {
+    for (inviter, added) in [(3, 1), (4, 0)] {
+        let mut setup = Setup::new(&[1, 2, 3], 4);
+        let absent = setup.host(4);
+        (absent.incarnation, absent.lost) = (Incarnation(0), true);
+        let mut leader = setup.lead();
+        let Input::Deliver(message, credentials) = join(9, offer(9)) else { unreachable!() };
+        leader.turn(Input::Deliver(message, Credentials { invited_by: offer(inviter).key(), ..credentials }));
+        assert_eq!(leader.proposed("add n9"), added, "invited by n{inviter}");
+    }
+}
+
 /// Earlier versions raised the level without waiting for the keys.
 #[test]
 fn leader_without_recorded_keys_asks_for_an_invite() {

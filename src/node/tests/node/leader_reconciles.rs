@@ -3,6 +3,7 @@
 use blixard_node::secrets::{KeyCopy, Keyring, Reader, Sealed, Secret, Secrets};
 
 use crate::cluster::key_of;
+use crate::cluster::{clock, turn_of};
 use crate::leader_fixture::{SNAPSHOT, Setup, TestLeader, offer};
 use crate::prelude::*;
 
@@ -132,6 +133,24 @@ fn leader_without_a_recorded_key_creates_no_keyring() {
     assert_eq!(leader.proposed("share key 1"), 1, "its key is recorded now");
     let reply = leader.write(write);
     assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
+}
+
+/// Flight records contain sealed secrets that never reach the log. Two with one nonce would reveal each other.
+#[test]
+fn dropped_proposal_does_not_share_its_nonce_with_the_next_one() {
+    let secrets = Secrets::Open([("token".to_owned(), Secret::from(b"abc".to_vec()))].into());
+    let write = create("web", VmSpec { secrets, ..spec() });
+    let mut leader = Setup::new(&[1, 2, 3], 3).lead();
+    leader.write(write.clone());
+    leader.run_with_heartbeats(SECOND, &[2, 3]);
+    leader.start_transfer();
+    let [first, second] = [(); 2].map(|()| {
+        let (_, input) = leader.write_input(write.clone());
+        let out = turn_of(&mut leader.node, clock(leader.now), vec![input]);
+        assert!(out.writes.append.is_empty());
+        out.confidential[0].clone()
+    });
+    assert_ne!(first, second);
 }
 
 #[test]

@@ -57,6 +57,24 @@ fn replaced_voter_forwards_stale_reads_to_the_leader() {
     assert_eq!(cluster.node(replaced).consensus().leader, None);
 }
 
+/// Its replica still says that it is a voter.
+#[test]
+fn voter_that_was_replaced_while_it_was_down_forwards_stale_reads() {
+    let (mut cluster, leader, [replaced, _]) = Cluster::three();
+    cluster.add(4);
+    cluster.run(secs(5));
+    cluster.crash(replaced);
+    cluster.run(secs(30));
+    assert!(!cluster.node(leader).membership().contains(NodeId(replaced)));
+    cluster.open(replaced);
+    cluster.run(secs(10));
+    assert!(cluster.node(replaced).membership().contains(NodeId(replaced)));
+    cluster.write(create("new", spec())).unwrap();
+    let stale = get(&mut cluster, replaced, "new", Consistency::Stale);
+    cluster.run(SECOND);
+    assert!(has_vm(&cluster, stale), "{:?}", cluster.replies.get(&stale));
+}
+
 /// A follower's answer to one quorum check arrives when the leader, isolated by now, waits for the
 /// next one.
 #[test]

@@ -93,3 +93,26 @@ fn vm_is_not_stopped_for_a_spec_that_no_host_can_start() {
     state.write(uncordon(1)).unwrap();
     state.write(larger(4)).unwrap();
 }
+
+#[test]
+fn vm_of_a_lost_host_gets_a_new_spec_that_fits_elsewhere() {
+    let mut state = three_hosts();
+    state.run("big", sized(4, 512), 1);
+    state.run("b", spec(), 2);
+    state.run("c", spec(), 3);
+    state.mark_lost(1);
+    let fits = |state: &TestState| state.place(state.vm("big"), &Default::default()).is_ok();
+    assert!(!fits(&state));
+    state.write(apply("big", sized(2, 512))).unwrap();
+    assert!(fits(&state) && state.has_unplaced());
+    assert_eq!(state.vm("big").rollout, None);
+}
+
+#[test]
+fn update_does_not_bind_a_vm_to_its_lost_host() {
+    let mut state = three_hosts();
+    state.run("db", spec(), 1);
+    state.write(apply("db", with_volume())).unwrap();
+    state.mark_lost(1);
+    assert_eq!(state.vm("db").home(), None);
+}

@@ -140,6 +140,7 @@ impl Next {
 
     fn choose(&mut self, vm: &mut Vm, node: NodeId) {
         vm.volumes_on = Some(node);
+        vm.hosts.extend((self.state.level.0 >= 7).then_some(node));
         self.tell(host_of(vm));
         if vm.assigned.take_if(|(host, _)| *host != node).is_some() {
             let phase = if vm.wanted == Wanted::Running { Phase::Lost } else { Phase::Stopped };

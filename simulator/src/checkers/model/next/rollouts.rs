@@ -6,7 +6,9 @@ use blixard_node::spec::{VmSpec, Wanted};
 use blixard_node::state::RolloutStep::{self, Cancelled, Failed, Restarting, Verifying, Waiting};
 use blixard_node::state::{Rollout, Vm};
 
-use super::super::updates::{TURN, group, has_failed, is_healthy, needs_restart, next_spec, others_at, step};
+use super::super::updates::{
+    TURN, group, has_failed, is_healthy, needs_restart, next_spec, others_at, skips_failover, step,
+};
 use super::super::{host_of, is_lost};
 use super::{Next, has_ended, seats};
 
@@ -63,6 +65,9 @@ impl Next {
                 (vm.spec, vm.artifact) = (spec?, None);
                 set_step(&mut vm, Verifying);
                 vm.rollout.take_if(|_| group.is_empty());
+            }
+            Restarting if skips_failover(&self.state, &vm) => {
+                self.tell(vm.assigned.take().map(|(host, _)| host));
             }
             Restarting if vm.moves_to.is_none() && vm.receiver.is_none() => {
                 let host = host_of(&vm).filter(|host| !is_lost(&self.state, *host))?;

@@ -173,12 +173,14 @@ impl Known {
             self.exit = Some((run, exit, fact));
             return;
         };
+        if told.run != run {
+            return;
+        }
         let is_final = match spec(told).restart {
             RestartPolicy::Always => false,
             RestartPolicy::OnFailure => exit == Exit::PoweredOff,
             RestartPolicy::Never => exit != Exit::DeadlinePassed,
         };
-        let fact = if told.run == run { fact } else { Fact::Maybe };
         if is_final && told.wanted == Wanted::Running {
             self.ended = self.ended.max(fact);
         }

@@ -137,6 +137,8 @@ fn vm_write(state: &State, rng: &mut Rng) -> Write {
         4 => Write::DeleteVm { name, generation, keep_volumes: rng.ratio(1, 3) },
         5 | 6 => Write::UpdateVm { name, generation, spec: specs::spec(vm, rng) },
         7 => Write::PauseVm { name, generation, paused: rng.ratio(2, 3) },
+        // Only scripted hosts may get volumes, because a deletion makes their host report.
+        8 if hosts::VOTERS.contains(&node) => Write::ChooseVolumes { name, node: hosts::ALL[1], generation },
         8 => Write::ChooseVolumes { name, node, generation },
         9..12 => {
             let to = rng.ratio(1, 2).then_some(node);

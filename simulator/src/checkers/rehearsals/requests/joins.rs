@@ -103,8 +103,8 @@ impl Join {
     fn has_credentials(&self, state: &State) -> bool {
         let Credentials { key, invited_by } = self.credentials;
         let recorded = state.hosts.get(&self.node).and_then(|host| host.spec.key());
-        let is_invited =
-            invited_by.is_some() && state.hosts.values().any(|host| host.spec.key() == invited_by);
+        let mut members = state.hosts.keys().filter_map(|node| hosts::member(state, *node));
+        let is_invited = invited_by.is_some() && members.any(|host| host.spec.key() == invited_by);
         self.spec.key() == key
             && (recorded.is_none() || recorded == key)
             && (is_invited || hosts::member(state, self.node).is_some())

@@ -117,7 +117,7 @@ impl Leader<'_> {
     }
 
     /// The write as the log may contain it.
-    fn with_sealed_secrets(&self, write: &Write, ctx: &mut Context<'_>) -> Option<Write> {
+    fn with_sealed_secrets(&mut self, write: &Write, ctx: &mut Context<'_>) -> Option<Write> {
         let (mut write, me) = (write.clone(), ctx.id());
         let is_update = matches!(write, Write::ApplyVm { .. });
         if let Write::CreateVm { name, spec }
@@ -125,6 +125,7 @@ impl Leader<'_> {
         | Write::ApplyVm { name, spec, .. } = &mut write
             && !spec.secrets.is_empty()
         {
+            self.leader_state.nonces += 1;
             let seal = if is_update { Self::sealed_for_update } else { Self::sealed };
             let secrets = ctx.confidentially(|key| {
                 let keyring = self.state.keyring.open(me, key);
@@ -137,7 +138,7 @@ impl Leader<'_> {
     }
 
     fn sealed(&self, name: &VmName, new: &VmSpec, keyring: &OpenKeyring) -> Option<Secrets> {
-        keyring.seal(name, &new.secrets, (self.leader_state.term, self.consensus.last_index()))
+        keyring.seal(name, &new.secrets, (self.leader_state.term, self.leader_state.nonces))
     }
 
     /// Secrets that do not change keep their sealed form, so that the VM needs no restart for them.
@@ -158,7 +159,7 @@ impl Leader<'_> {
             known.first().map_or_else(|| new.secrets.clone(), |(_, open)| new.secrets.keeping(open));
         match known.iter().find(|(_, open)| *open == secrets) {
             Some((sealed, _)) => Some(Secrets::clone(sealed)),
-            None => keyring.seal(name, &secrets, (self.leader_state.term, self.consensus.last_index())),
+            None => keyring.seal(name, &secrets, (self.leader_state.term, self.leader_state.nonces)),
         }
     }
 

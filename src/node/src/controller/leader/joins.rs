@@ -59,6 +59,10 @@ impl Leader<'_> {
             // The log may have keys that the check above did not see, or the removal of the inviter.
             return;
         }
+        if self.state.level < Level::KEYS && self.leader_state.pending_tasks.contains(&Task::RaiseLevel) {
+            // The entry may be applied at a level that needs a key and an invite.
+            return;
+        }
         if self.is_joining(node) {
             return ctx.hit(Probe::JoinRepeated);
         }
@@ -83,8 +87,9 @@ impl Leader<'_> {
         }
         // An earlier version may have raised the level before the leader's own key was recorded.
         let own = ctx.me.config.host.key().filter(|_| self.state.level >= Level::KEYS);
-        let mut keys =
-            self.state.hosts.keys().filter_map(|host| self.state.key_of(*host)).chain(own).peekable();
+        // A restored state may list a host that the old cluster has removed since.
+        let members = self.state.hosts.keys().filter(|host| self.state.member(**host).is_some());
+        let mut keys = members.filter_map(|host| self.state.key_of(*host)).chain(own).peekable();
         let has_invite = |key| credentials.invited_by.is_some_and(|by| by == key);
         // In a cluster whose hosts have no keys, every node may join.
         if self.state.member(node).is_none() && keys.peek().is_some() && !keys.any(has_invite) {

@@ -15,6 +15,7 @@ impl Cluster {
         let machine = self.machines.get_mut(&id).unwrap();
         let saved = SavedState::on_disk(&machine.disk).unwrap().expect("a replica");
         machine.disk = saved.into_new_cluster(NodeId(id), NEW, 99).unwrap();
+        self.inviter = id;
         self.open(id);
     }
 
@@ -279,4 +280,25 @@ fn cluster_can_be_restored_again_and_again() {
     saved.state.check();
     saved.state.revision = Revision(1 << 62);
     assert!(saved.into_new_cluster(NodeId(1), NEW, 1).is_err());
+}
+
+/// The steps of the runbook for volumes that have moved since the state was saved.
+#[test]
+fn vm_that_is_stopped_during_the_wait_starts_only_with_the_chosen_volumes() {
+    let (mut cluster, ..) = Cluster::three();
+    cluster.run_vm("db", with_volume());
+    let new = cluster.hosts_of_vms()[0] % 3 + 1;
+    (1..=3).for_each(|id| cluster.crash(id));
+    cluster.recover(1);
+    cluster.run(secs(10));
+    cluster.write(Write::StopVm { name: name("db"), generation: None }).unwrap();
+    (2..=3).for_each(|id| cluster.move_host(id, 1));
+    for _ in 0..1_500 {
+        cluster.run(millis(10));
+        assert!(cluster.running().iter().all(|(_, run)| run.epoch.0 < 1 << 40), "it has started");
+    }
+    cluster.write(Write::ChooseVolumes { name: name("db"), node: NodeId(new), generation: None }).unwrap();
+    cluster.write(Write::StartVm { name: name("db"), generation: None }).unwrap();
+    cluster.watch(secs(5));
+    assert_eq!(cluster.hosts_of_vms(), [new]);
 }

@@ -37,6 +37,8 @@ pub(crate) struct Cluster {
     /// Sender, receiver and kind of the messages that are delayed until `release_held`.
     pub(crate) hold: Option<(u64, u64, &'static str)>,
     pub(crate) held: Vec<(u64, Message)>,
+    /// The member that has invited all others.
+    pub(crate) inviter: u64,
     pub(crate) replies: BTreeMap<u64, Reply>,
     tickets: u64,
     requests: u64,
@@ -84,7 +86,11 @@ pub(crate) fn key_of(id: u64) -> Key {
 
 /// A message whose sender proves its key. The first member has invited every node.
 pub(crate) fn proved(message: Message) -> Input {
-    let credentials = Credentials { key: Some(key_of(message.from.0)), invited_by: Some(key_of(1)) };
+    invited_by(1, message)
+}
+
+fn invited_by(inviter: u64, message: Message) -> Input {
+    let credentials = Credentials { key: Some(key_of(message.from.0)), invited_by: Some(key_of(inviter)) };
     Input::Deliver(Box::new(message), credentials)
 }
 
@@ -121,6 +127,7 @@ impl Cluster {
             blocked: BTreeSet::new(),
             hold: None,
             held: Vec::new(),
+            inviter: 1,
             replies: BTreeMap::new(),
             tickets: 0,
             requests: 0,
@@ -339,7 +346,7 @@ impl Cluster {
     }
 
     fn deliver(&mut self, to: u64, message: Message) {
-        let input = proved(message);
+        let input = invited_by(self.inviter, message);
         self.post(self.now + LATENCY, to, input);
     }
 

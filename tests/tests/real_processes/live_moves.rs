@@ -79,6 +79,17 @@ async fn guests_move_with_their_disks_and_do_not_notice() {
     run(&cluster, &["vm", "stop", "db", "guest-0"]).unwrap();
 }
 
+/// It would stay among old volumes, and a move back would remove it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disk_that_is_not_in_the_vm_file_is_not_left_behind() {
+    let Some(cluster) = with_guest(0).await else { return };
+    fs::write(volumes(&cluster, 1, "db").join("spare.raw"), "only copy").unwrap();
+    let refused = run(&cluster, &["vm", "move", "db", "--to", "2", "--live"]).unwrap_err();
+    assert!(refused.contains("\"spare\" is not in the VM file"), "{refused}");
+    run(&cluster, &["vm", "move", "db", "--to", "2"]).unwrap();
+    assert_eq!(fs::read(volumes(&cluster, 2, "db").join("spare.raw")).unwrap(), b"only copy");
+}
+
 /// The cluster ignores a live move of a VM that does not run. The command once reported success then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_move_waits_for_a_starting_guest_and_refuses_a_paused_one() {

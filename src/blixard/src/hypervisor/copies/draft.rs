@@ -5,6 +5,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
@@ -12,6 +13,9 @@ use crate::hypervisor::volumes::create_private_folder;
 
 /// The folder with all drafts, below the folder with the volumes.
 pub(super) const FOLDER: &str = ".drafts";
+
+/// No number is used twice. A draft that was placed still removes its old path when it is dropped.
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// Removed when dropped.
 #[derive(Debug)]
@@ -21,14 +25,13 @@ impl Draft {
     pub(super) fn new(volumes: &Path) -> io::Result<Self> {
         let folder = volumes.join(FOLDER);
         create_private_folder(&folder).map_err(io::Error::other)?;
-        for number in 0_u32.. {
-            let path = folder.join(number.to_string());
+        loop {
+            let path = folder.join(NEXT_NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
             match DirBuilder::new().mode(0o700).create(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 created => return created.map(|()| Self(path)),
             }
         }
-        Err(io::ErrorKind::StorageFull.into())
     }
 
     /// Takes a folder that an earlier operation has left, and that is complete now.
@@ -94,6 +97,17 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn placed_draft_does_not_remove_the_next_one() {
+        let volumes = tempfile::tempdir().unwrap();
+        let first = Draft::new(volumes.path()).unwrap();
+        // The middle of `place`.
+        fs::rename(first.path(), volumes.path().join("web")).unwrap();
+        let second = Draft::new(volumes.path()).unwrap();
+        drop(first);
+        assert!(second.path().exists());
+    }
 
     #[test]
     fn draft_replaces_a_folder_as_a_whole_and_leaves_nothing_behind() {

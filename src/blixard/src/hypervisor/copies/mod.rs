@@ -338,6 +338,7 @@ impl Copies {
 
     fn replace_volumes(&self, draft: Draft, vm: &VmName) -> Result<(), CopyError> {
         let folder = volumes::folder(self.state.root(), vm);
+        check_no_subfolder(&folder)?;
         draft
             .replace(&folder)
             .and_then(|()| self.state.used_volumes.update(vm, &folder))
@@ -384,6 +385,20 @@ impl Copies {
         check_images(draft.path())?;
         self.replace_volumes(draft, vm)
     }
+}
+
+/// No copy contains a subfolder, such as a share of a guest. So it must not be removed with the old volumes.
+fn check_no_subfolder(folder: &Path) -> Result<(), CopyError> {
+    let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let has_content = |entry: &fs::DirEntry| {
+        entry.file_type().is_ok_and(|kind| kind.is_dir())
+            && !fs::read_dir(entry.path()).is_ok_and(|mut content| content.next().is_none())
+    };
+    entries.find(has_content).map_or(Ok(()), |entry| {
+        let reason =
+            format!("that would remove the folder {}: move it elsewhere first", entry.path().display());
+        Err(failed("cannot replace the volumes", reason))
+    })
 }
 
 /// Refuses images that consist of several files. The others could be any files of this host.

@@ -143,6 +143,20 @@ fn snapshot_is_restored_to_the_vm_and_copied_to_another() {
 }
 
 #[test]
+fn restore_does_not_remove_a_folder_that_no_snapshot_contains() {
+    let host = Host::new();
+    fs::create_dir(host.path("db/share")).unwrap();
+    fs::write(host.path("db/share/letter"), "only copy").unwrap();
+    host.snapshot("monday").unwrap();
+    host.write("new");
+    let error = host.restore("monday").unwrap_err().to_string();
+    assert!(error.contains("db/share: move it elsewhere"), "{error}");
+    assert_eq!(host.content("db"), ("new".into(), "new".into()));
+    fs::remove_file(host.path("db/share/letter")).unwrap();
+    host.restore("monday").unwrap();
+}
+
+#[test]
 fn volumes_of_a_running_or_busy_vm_are_not_replaced() {
     let host = Host::new();
     host.snapshot("monday").unwrap();

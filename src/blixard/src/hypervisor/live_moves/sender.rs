@@ -17,6 +17,7 @@ use super::{Outgoing, Part, Shared, connect, cpu_features};
 use crate::hypervisor::copies::paused_vm::PausedVm;
 use crate::hypervisor::copies::qemu_monitor::QemuMonitor;
 use crate::hypervisor::volume_lock::VolumeLock;
+use crate::hypervisor::volumes;
 
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
@@ -69,6 +70,7 @@ impl Sender {
 
     fn send(&self) -> io::Result<()> {
         let record = self.vm.dir.record()?;
+        self.check_no_unused_disk(&record.plan.command)?;
         let uses_host_cpu = record.plan.command.windows(2).any(|pair| pair == ["-cpu", "host"]);
         let to = self.reach(Part::Memory, if uses_host_cpu { cpu_features() } else { "-" })?;
         let monitor = QemuMonitor::connect(&self.vm.volumes).map_err(|error| {
@@ -82,6 +84,21 @@ impl Sender {
         qemu.end_all();
         self.mirror_disks(&mut qemu)?;
         self.send_memory(&mut qemu, to)
+    }
+
+    /// QEMU sends only the disks that it has opened. Another one would stay among old volumes, which a later move
+    /// replaces.
+    fn check_no_unused_disk(&self, command: &[String]) -> io::Result<()> {
+        for (file, _) in volumes::kept_files(&self.vm.volumes)? {
+            let file = file.to_string_lossy();
+            let is_disk = file.ends_with(".raw") || file.ends_with(".qcow2");
+            if is_disk && !command.iter().any(|argument| argument.contains(&format!("/{file},"))) {
+                let disk = volumes::disk_name(&file);
+                let reason = format!("the disk {disk:?} is not in the VM file: move the VM without --live");
+                return Err(io::Error::other(reason));
+            }
+        }
+        Ok(())
     }
 
     /// Connects to the next host as soon as that is ready.

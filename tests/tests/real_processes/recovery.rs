@@ -6,10 +6,13 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use blixard_node::request::ClusterView;
+use blixard_node::spec::{FailoverPolicy, VmSpec};
 use blixard_tests::binary::blixard;
 use serde_json::Value;
 use tokio::time::sleep;
 
+use super::client::spec;
 use super::cluster::Cluster;
 
 pub(super) fn run(args: &[&str]) -> Output {
@@ -33,6 +36,10 @@ pub(super) fn invite(cluster: &Cluster, by: u64, node: u64) -> String {
     let output = run(&["invite", &node, "--no-wait", "--server", cluster.address(by)]);
     let said = String::from_utf8(output.stderr).unwrap();
     said.split_whitespace().find(|word| word.starts_with("blx1-")).expect(&said).to_owned()
+}
+
+fn awaits(count: usize) -> impl Fn(&ClusterView) -> bool {
+    move |view| view.leader.is_some() && view.members.iter().filter(|member| member.awaited).count() == count
 }
 
 /// Two of three voters lose their disks. A worker keeps its disk, and its daemon runs on.
@@ -60,11 +67,6 @@ async fn cluster_recovers_from_one_voter() {
     assert!(seen["revision"].as_u64() >= saved["revision"].as_u64());
     run(&["recover", "--yes", "--data-dir", &data_dir]);
     cluster.start(*survivor);
-    let awaits = |count| {
-        move |view: &blixard_node::request::ClusterView| {
-            view.leader.is_some() && view.members.iter().filter(|member| member.awaited).count() == count
-        }
-    };
     cluster.until("the new cluster awaits the others", awaits(3)).await;
 
     let invite = invite(&cluster, *survivor, worker);
@@ -86,6 +88,40 @@ async fn cluster_recovers_from_one_voter() {
             view.members.iter().any(|member| member.node.0 == worker && member.healthy)
         })
         .await;
+    cluster.until_alive(&names).await;
+    cluster.journals.assert_never_twice();
+}
+
+/// Its join ends the wait for it, and the restored cluster may start the VM elsewhere.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_without_its_store_ends_its_vms_before_it_joins() {
+    let mut cluster = Cluster::new(2);
+    cluster.start(1);
+    cluster.until("member 1 leads", |view| view.leader.is_some()).await;
+    cluster.start(2);
+    cluster.until("host 2 is healthy", |view| view.members.get(1).is_some_and(|host| host.healthy)).await;
+    run(&["cordon", "1", "--server", cluster.address(1)]);
+    let (names, pinned) = (["pinned".to_owned()], spec(&cluster.payload()));
+    cluster.caller().create_and_start(&names[0], VmSpec { failover: FailoverPolicy::Wait, ..pinned }).await;
+    assert_eq!(cluster.until_alive(&names).await[&names[0]].host, 2);
+    [2, 1].into_iter().for_each(|id| cluster.kill(id));
+    fs::remove_file(cluster.data_dir(2).join("store.redb")).unwrap();
+    run(&["recover", "--yes", "--data-dir", cluster.data_dir(1).to_str().unwrap()]);
+    cluster.start(1);
+    cluster.until("the new cluster awaits host 2", awaits(1)).await;
+    let invite = invite(&cluster, 1, 2);
+
+    // Without a leader, only the host itself can end the VM.
+    cluster.kill(1);
+    assert!(!cluster.living(&names).is_empty());
+    cluster.start_with(2, &["--join", &invite]);
+    let began = Instant::now();
+    while !cluster.living(&names).is_empty() {
+        assert!(began.elapsed() < Duration::from_secs(30), "the VM runs on");
+        sleep(Duration::from_millis(50)).await;
+    }
+    cluster.start(1);
+    cluster.until("host 2 has joined", awaits(0)).await;
     cluster.until_alive(&names).await;
     cluster.journals.assert_never_twice();
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use blixard_node::command::HostSpec;
 use blixard_node::config::{NodeConfig, Settings};
-use blixard_node::ids::{ClusterId, NodeId};
+use blixard_node::ids::{ClusterId, Incarnation, NodeId};
 use blixard_node::key::Key;
 use blixard_node::level::Level;
 use blixard_node::member::Member;
@@ -281,6 +281,8 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         () = &mut shutdown => return Ok(End::Retired),
     };
     let runs = StateDir::of(&hypervisors).map_err(|error| Failure::failed("BLX-NODE-009", error))?;
+    let joins_anew = own.is_none() && config.invite.is_some() && args.storage == Storage::Redb;
+    let disk = if joins_anew { end_old_runs_first(id, disk, &runs, data_dir.path())? } else { disk };
     let private_network = PrivateNetwork::new(id, bound.port(), tls, &hypervisors);
     let vitals = Arc::<Vitals>::default();
     let watchdog = start_watchdog(&args, &vitals)?;
@@ -391,6 +393,10 @@ async fn find_cluster(
             );
             return Err(Failure::failed("BLX-NODE-001", reason));
         }
+        tracing::warn!(
+            cluster = format!("{:016x}", own.cluster.0),
+            "leaving the cluster, to join that of --join"
+        );
         disk = leave_cluster(own, disk, data_dir)?;
         member = None;
     }
@@ -413,13 +419,24 @@ async fn find_cluster(
     Ok(disk)
 }
 
+/// A host that has lost only its store may still run VMs. A restored cluster takes its join as proof that they
+/// have ended.
+fn end_old_runs_first(
+    node: NodeId,
+    disk: AnyDisk,
+    runs: &StateDir,
+    data_dir: &Path,
+) -> Result<AnyDisk, Failure> {
+    if runs.attempts().is_ok_and(|attempts| attempts.is_empty()) {
+        return Ok(disk);
+    }
+    tracing::warn!("the store is new: ending all VMs of this host before it joins");
+    leave_cluster(Identity { cluster: ClusterId(0), node, incarnation: Incarnation(0) }, disk, data_dir)
+}
+
 /// Replaces the store by that of a node without a cluster. The volumes and the key stay.
 fn leave_cluster(own: Identity, disk: AnyDisk, data_dir: &Path) -> Result<AnyDisk, Failure> {
     drop(disk);
-    tracing::warn!(
-        cluster = format!("{:016x}", own.cluster.0),
-        "leaving the cluster, to join that of --join"
-    );
     let seed = super::random_u64().map_err(Failure::internal)?;
     store::replace(data_dir, recovery::without_cluster(own, seed))
         .and_then(|()| AnyDisk::open(Storage::Redb, data_dir))

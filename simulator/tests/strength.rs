@@ -171,6 +171,18 @@ fn returned_damaged_data_is_a_violation() {
     assert_ne!(violation.property, "liveness", "{violation}");
 }
 
+/// Few runs show this, so the search for injected bugs often misses it.
+#[test]
+fn volumes_that_a_repeated_arrival_discards_are_a_violation() {
+    let text = include_str!("../../scenarios/live-moves.toml");
+    let scenario = Scenario::parse("live-moves", text).unwrap_or_else(|problem| panic!("{problem}"));
+    let faulty = Blixard(Some(FaultyBackend::ArrivalForgotten));
+    let found = (63..400).find_map(|seed| Some((seed, faulty.run(&scenario, seed, None).violation?)));
+    let (seed, violation) = found.expect("discarded volumes must cause a violation");
+    assert_eq!(violation.property, "volumes", "{violation}");
+    held(&scenario, seed);
+}
+
 #[test]
 fn too_many_faults_are_inconclusive_but_never_unsafe() {
     let rot = Fault { lasts: Spread::millis(10, 500), times: 8, ..every(FaultKind::DiskRot, 500, 1_500) };

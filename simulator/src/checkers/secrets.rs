@@ -63,7 +63,7 @@ mod tests {
     use blixard_node::hypervisor::Run;
     use blixard_node::ids::{ClientId, ClusterId, Epoch, Incarnation, NodeId, RequestId, VmId};
     use blixard_node::key::Key;
-    use blixard_node::secrets::{PrivateKey, Reader};
+    use blixard_node::secrets::{Nonce, PrivateKey, Reader};
     use blixard_node::spec::{Resources, VmName, VmSpec};
     use blixard_node::state::Host;
     use blixard_node::time::{Time, WallMs};
@@ -89,7 +89,8 @@ mod tests {
             let state = State::new(ClusterId(1), Settings::default(), Revision(1));
             let mut state = State::restore(state, [(leader, first), (voter, host)], [], []);
             let readers = [Reader { node: leader, key: own.public() }];
-            let change = state.keyring.next_change((leader, &own), &readers, |_| true, (1, 1));
+            let nonce = Nonce { cluster: state.cluster, term: 1, number: 1 };
+            let change = state.keyring.next_change((leader, &own), &readers, |_| true, nonce);
             let action = Action::ChangeKeyring(change.expect("a first key"));
             state.apply(Revision(2), &Command { at: WallMs(0), by: None, action });
             missing(leader, &state, &Membership { voters: vec![leader, voter], ..Membership::default() })

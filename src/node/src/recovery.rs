@@ -11,7 +11,7 @@ use crate::level::Level;
 use crate::member::Member;
 use crate::open::OpenError;
 use crate::rng::Rng;
-use crate::secrets::{PrivateKey, Reader};
+use crate::secrets::{Nonce, PrivateKey, Reader};
 use crate::state::State;
 use crate::state::new_cluster::NUMBERS_AHEAD;
 use crate::stored::{
@@ -65,11 +65,11 @@ impl SavedState {
     }
 
     /// The ID of a node whose data directory has this key: that of the host with this key, or else a new
-    /// one.
+    /// one. A host that has replaced its store keeps its key, so the highest ID counts.
     #[must_use]
     pub fn node_with(&self, key: Key) -> NodeId {
         let mut hosts = self.state.hosts.iter();
-        let host = hosts.find(|(_, host)| host.spec.key() == Some(key));
+        let host = hosts.rfind(|(_, host)| host.spec.key() == Some(key));
         host.map_or_else(|| self.state.next_id(), |(node, _)| *node)
     }
 
@@ -82,7 +82,9 @@ impl SavedState {
 
     /// Lets `first` open the secrets of VMs, with the private key of the operator. Returns whether it can.
     pub fn open_secrets(&mut self, operator: &PrivateKey, first: Reader) -> bool {
-        self.state.keyring.share_with(first, operator);
+        // A term and a revision name one state. No leader has the inverted term.
+        let nonce = Nonce { cluster: self.state.cluster, term: !self.term, number: self.state.revision.0 };
+        self.state.keyring.share_with(first, operator, nonce);
         self.can_open_secrets(first.node)
     }
 

@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 pub use keyring::{KeyCopy, Keyring, KeyringChange, OpenKeyring, Reader};
 pub(crate) use sealing::is_usable;
-pub use sealing::{PrivateKey, Sealed};
+pub use sealing::{Nonce, PrivateKey, Sealed};
 
 /// The value of a secret. It is never printed.
 #[derive(Clone, PartialEq, Eq, Default)]

@@ -24,6 +24,7 @@ mod replies;
 mod restarts;
 mod service;
 mod shutdown;
+mod stale_reads;
 mod stalled;
 mod status;
 mod stops;
@@ -89,7 +90,7 @@ pub(crate) struct TurnRules {
     config: NodeConfig,
     rules: [Box<dyn Rule>; 10],
     /// Rules for small steps. A violation often has a greater cause or effect, which explains it better.
-    fine_rules: [Box<dyn Rule>; 14],
+    fine_rules: [Box<dyn Rule>; 15],
     lives: lives::Lives,
     /// The term in which the node led after its last turn.
     led: Option<u64>,
@@ -124,6 +125,7 @@ impl TurnRules {
             Box::<quorum::Quorum>::default(),
             Box::<refusals::Refusals>::default(),
             Box::<service::Service>::default(),
+            Box::<stale_reads::StaleReads>::default(),
             Box::<stops::Stops>::default(),
             Box::<transfers::Transfers>::default(),
             Box::new(votes::Votes::new(now)),

@@ -1,16 +1,16 @@
 //! The cluster's key for secrets, as the replicated state contains it.
 
 use super::Secrets;
-use super::sealing::{Nonce, PrivateKey, Sealed, SymmetricKey, nonce};
+use super::sealing::{Nonce, PrivateKey, Sealed, SymmetricKey};
 use crate::codec;
-use crate::ids::NodeId;
+use crate::ids::{ClusterId, NodeId};
 use crate::key::Key;
 use crate::spec::VmName;
 
 const COPY: &[u8] = b"the cluster's key";
 const EARLIER: &[u8] = b"the key before";
 /// Each key seals only one other key.
-const ONCE: Nonce = [u8::MAX; 24];
+const ONCE: Nonce = Nonce { cluster: ClusterId(u64::MAX), term: u64::MAX, number: u64::MAX };
 
 /// The keys for secrets that the cluster has had. Only the newest one seals.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
@@ -93,15 +93,13 @@ impl Keyring {
     }
 
     /// The change after which all `readers` can open the keyring, and only members can read new secrets.
-    ///
-    /// `unique` are two numbers that nothing else was sealed with: the leader's term, and one within it.
     #[must_use]
     pub fn next_change(
         &self,
         (node, own): (NodeId, &PrivateKey),
         readers: &[Reader],
         is_member: impl Fn(NodeId) -> bool,
-        unique: (u64, u64),
+        nonce: Nonce,
     ) -> Option<KeyringChange> {
         let is_trusted = |reader: Reader| match reader.node {
             Reader::RECOVERY => self.recovery == Some(reader.key),
@@ -115,7 +113,6 @@ impl Keyring {
         if missing.is_empty() && !is_known_to_others {
             return None;
         }
-        let nonce = nonce([unique.0, unique.1, self.newest]);
         let opened = self.open(node, own);
         let newest = opened.as_ref().and_then(|opened| opened.keys.last()?.as_ref());
         if is_lost || newest.is_some() && is_known_to_others {
@@ -129,11 +126,11 @@ impl Keyring {
     }
 
     /// Gives a further reader a copy, with the private key of the operator.
-    pub(crate) fn share_with(&mut self, reader: Reader, operator: &PrivateKey) {
+    pub(crate) fn share_with(&mut self, reader: Reader, operator: &PrivateKey, nonce: Nonce) {
         let opened = self.open(Reader::RECOVERY, operator);
         let newest = opened.as_ref().and_then(|opened| opened.keys.last()?.as_ref());
         if let Some(newest) = newest.filter(|_| !self.is_readable_by(reader.node)) {
-            self.copies.extend(copies(newest, operator, &[reader], nonce([u64::MAX, self.newest, 0])));
+            self.copies.extend(copies(newest, operator, &[reader], nonce));
         }
     }
 
@@ -162,11 +159,10 @@ fn copies(key: &SymmetricKey, own: &PrivateKey, readers: &[Reader], nonce: Nonce
 }
 
 impl OpenKeyring {
-    /// Seals the secrets of a VM. `unique` is as for [`Keyring::next_change`].
+    /// Seals the secrets of a VM.
     #[must_use]
-    pub fn seal(&self, vm: &VmName, secrets: &Secrets, unique: (u64, u64)) -> Option<Secrets> {
+    pub fn seal(&self, vm: &VmName, secrets: &Secrets, nonce: Nonce) -> Option<Secrets> {
         let Secrets::Open(open) = secrets else { return None };
-        let nonce = nonce([unique.0, unique.1, self.newest]);
         let key = self.keys.last()?.as_ref()?;
         let sealed = key.seal(nonce, vm.as_str().as_bytes(), &codec::encode_secrets(open));
         Some(Secrets::Sealed { names: open.keys().cloned().collect(), key: self.newest, sealed })

@@ -7,6 +7,7 @@ use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
 use curve25519_dalek::EdwardsPoint;
 use curve25519_dalek::edwards::CompressedEdwardsY;
 
+use crate::ids::ClusterId;
 use crate::key::Key;
 
 /// Bytes that only the owner of a key can read: a nonce, and the encrypted content.
@@ -19,14 +20,22 @@ impl fmt::Debug for Sealed {
     }
 }
 
-/// Never used twice with one key and different contents.
-pub(crate) type Nonce = [u8; Sealed::NONCE_LEN];
+/// Never used twice with one key. Two contents with the same nonce would reveal each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Nonce {
+    /// Clusters that were restored from the same state share their key and their terms.
+    pub cluster: ClusterId,
+    /// The term of the leader that seals.
+    pub term: u64,
+    /// A number that is unique within the term.
+    pub number: u64,
+}
 
-/// Three numbers that are unique together.
-pub(crate) fn nonce(parts: [u64; 3]) -> Nonce {
-    let mut nonce = Nonce::default();
-    nonce.chunks_exact_mut(8).zip(parts).for_each(|(chunk, part)| chunk.copy_from_slice(&part.to_le_bytes()));
-    nonce
+impl Nonce {
+    fn bytes(self) -> [u8; Sealed::NONCE_LEN] {
+        let parts = [self.cluster.0, self.term, self.number].map(u64::to_le_bytes);
+        std::array::from_fn(|at| parts.as_flattened()[at])
+    }
 }
 
 impl Sealed {
@@ -52,7 +61,7 @@ impl fmt::Debug for SymmetricKey {
 impl SymmetricKey {
     /// Encrypts `content`. It can be opened only for the same `purpose`.
     pub(crate) fn seal(&self, nonce: Nonce, purpose: &[u8], content: &[u8]) -> Sealed {
-        let payload = Payload { msg: content, aad: purpose };
+        let (nonce, payload) = (nonce.bytes(), Payload { msg: content, aad: purpose });
         let cipher = XChaCha20Poly1305::new(&self.0.into());
         // It fails only for contents of 256 GiB and more.
         let encrypted = cipher.encrypt(&nonce.into(), payload).unwrap_or_default();

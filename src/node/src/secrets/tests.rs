@@ -1,11 +1,14 @@
-use super::sealing::nonce;
 use super::*;
-use crate::ids::NodeId;
+use crate::ids::{ClusterId, NodeId};
 use crate::key::Key;
 use crate::spec::VmName;
 
 fn private(number: u8) -> PrivateKey {
     PrivateKey([number; 32])
+}
+
+fn nonce(term: u64, number: u64) -> Nonce {
+    Nonce { cluster: ClusterId(1), term, number }
 }
 
 fn reader(number: u8) -> Reader {
@@ -18,8 +21,8 @@ fn share(keyring: &mut Keyring, leader: u8, readers: &[u8], members: &[u8]) -> u
     let is_member = |node: NodeId| members.iter().any(|member| u64::from(*member) == node.0);
     for changes in 0.. {
         let own = private(leader);
-        let unique = (u64::from(leader), changes as u64);
-        let change = keyring.next_change((NodeId(leader.into()), &own), &readers, is_member, unique);
+        let nonce = nonce(u64::from(leader), changes as u64);
+        let change = keyring.next_change((NodeId(leader.into()), &own), &readers, is_member, nonce);
         let Some(change) = change else { return changes };
         assert!(changes < 3, "it never ends: {change:?}");
         keyring.apply(&change);
@@ -40,7 +43,7 @@ fn vm(name: &str) -> VmName {
 
 fn sealed(keyring: &Keyring, node: u8) -> Secrets {
     let keyring = keyring.open(NodeId(node.into()), &private(node)).unwrap();
-    keyring.seal(&vm("web"), &secrets(), (1, 99)).unwrap()
+    keyring.seal(&vm("web"), &secrets(), nonce(1, 99)).unwrap()
 }
 
 fn unsealed(keyring: &Keyring, node: u8, name: &str, secrets: &Secrets) -> Option<Secrets> {
@@ -108,7 +111,7 @@ fn operator_can_open_secrets_until_another_one_replaces_him() {
         keyring.recovery = Some(operator(number).key);
         let readers = [reader(1), operator(number)];
         while let Some(change) =
-            keyring.next_change((NodeId(1), &private(1)), &readers, |_| true, (7, number.into()))
+            keyring.next_change((NodeId(1), &private(1)), &readers, |_| true, nonce(7, number.into()))
         {
             keyring.apply(&change);
         }
@@ -127,12 +130,12 @@ fn operator_can_open_secrets_until_another_one_replaces_him() {
 fn operator_gives_the_key_to_the_first_node_of_a_restored_cluster() {
     let mut keyring = Keyring { recovery: Some(private(50).public()), ..Keyring::default() };
     let operator = Reader { node: Reader::RECOVERY, key: private(50).public() };
-    let change = keyring.next_change((NodeId(1), &private(1)), &[reader(1), operator], |_| true, (1, 1));
+    let change = keyring.next_change((NodeId(1), &private(1)), &[reader(1), operator], |_| true, nonce(1, 1));
     keyring.apply(&change.unwrap());
     let old = sealed(&keyring, 1);
-    keyring.share_with(reader(7), &private(51));
+    keyring.share_with(reader(7), &private(51), nonce(2, 1));
     assert!(!keyring.is_readable_by(NodeId(7)), "that is another key");
-    keyring.share_with(reader(7), &private(50));
+    keyring.share_with(reader(7), &private(50), nonce(2, 1));
     assert_eq!(unsealed(&keyring, 7, "web", &old), Some(secrets()));
     assert_eq!(share(&mut keyring, 7, &[7], &[1, 7]), 0, "the cluster continues with this key");
 }
@@ -177,14 +180,16 @@ fn key_that_everybody_can_open_gets_no_copy() {
     for key in [[0; 32], small_order, [2; 32]] {
         let invalid = Reader { node: NodeId(2), key: Key(key) };
         let keyring = Keyring::default();
-        let change = keyring.next_change((NodeId(1), &private(1)), &[reader(1), invalid], |_| true, (1, 1));
+        let change =
+            keyring.next_change((NodeId(1), &private(1)), &[reader(1), invalid], |_| true, nonce(1, 1));
         assert_eq!(change.unwrap().copies.len(), 1, "{key:?}");
     }
 }
 
 #[test]
 fn nonces_differ_in_each_part() {
-    let all = [nonce([1, 0, 0]), nonce([0, 1, 0]), nonce([0, 0, 1]), nonce([0, 0, 0])];
+    let all = [nonce(0, 0), nonce(1, 0), nonce(0, 1), Nonce { cluster: ClusterId(2), ..nonce(0, 0) }];
+    let all = all.map(|nonce| private(1).derive(nonce));
     for (at, one) in all.iter().enumerate() {
         assert!(!all[at + 1..].contains(one));
     }
@@ -220,7 +225,7 @@ fn largest_secrets_can_be_sealed() {
     let largest = Secrets::Open(largest);
     assert_eq!(largest.validate(), Ok(()));
     let opened = keyring.open(NodeId(1), &private(1)).unwrap();
-    assert_eq!(opened.seal(&vm("web"), &largest, (1, 1)).unwrap().validate(), Ok(()));
+    assert_eq!(opened.seal(&vm("web"), &largest, nonce(1, 1)).unwrap().validate(), Ok(()));
 }
 
 #[test]

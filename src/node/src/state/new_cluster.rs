@@ -73,7 +73,16 @@ impl State {
             self.with_host(node, |host| (host.incarnation, host.awaited) = (Incarnation(0), true));
         }
         self.raise_epochs(revision, at);
+        self.keep_volumes_of_deleted_vms();
         Ok(self)
+    }
+
+    /// Hosts remove volumes by name. The old cluster may have given that name to a new VM since.
+    fn keep_volumes_of_deleted_vms(&mut self) {
+        let names: Vec<_> = self.vms.values().filter(|vm| vm.deleting).map(|vm| vm.name.clone()).collect();
+        for name in names {
+            self.with_vm(&name, |vm| vm.purging.clear());
+        }
     }
 
     /// Gives each VM an epoch that the old cluster has not used. So no host takes an old run for a new

@@ -2,19 +2,27 @@
 //! to them.
 
 use blixard_node::recovery::{SavedState, backup_head, read_backup, without_cluster};
+use blixard_node::secrets::{Secret, Secrets};
 
-use crate::cluster::{Cluster, members};
+use crate::cluster::{Cluster, key_of, members};
 use crate::prelude::*;
+use crate::state_fixture::{TestState, host};
 
 const NEW: ClusterId = ClusterId(8);
 
 impl Cluster {
     /// Makes a stopped member the first node of a new cluster.
     fn recover(&mut self, id: u64) {
+        self.restore(id, self.saved(id), NEW);
+    }
+
+    fn saved(&self, id: u64) -> SavedState {
+        SavedState::on_disk(&self.machines[&id].disk).unwrap().expect("a replica")
+    }
+
+    fn restore(&mut self, id: u64, saved: SavedState, cluster: ClusterId) {
         self.crash(id);
-        let machine = self.machines.get_mut(&id).unwrap();
-        let saved = SavedState::on_disk(&machine.disk).unwrap().expect("a replica");
-        machine.disk = saved.into_new_cluster(NodeId(id), NEW, 99).unwrap();
+        self.machines.get_mut(&id).unwrap().disk = saved.into_new_cluster(NodeId(id), cluster, 99).unwrap();
         self.inviter = id;
         self.open(id);
     }
@@ -301,4 +309,49 @@ fn vm_that_is_stopped_during_the_wait_starts_only_with_the_chosen_volumes() {
     cluster.write(Write::StartVm { name: name("db"), generation: None }).unwrap();
     cluster.watch(secs(5));
     assert_eq!(cluster.hosts_of_vms(), [new]);
+}
+
+/// Hosts remove volumes by name, and a newer VM may have got that name after the backup.
+#[test]
+fn restored_cluster_does_not_repeat_a_deletion() {
+    let mut state = crate::kept_volumes::three_hosts();
+    state.run("db", with_volume(), 3);
+    state.stop_and_confirm("db");
+    state.mark_lost(3);
+    state.delete("db", false);
+    assert!(state.vm("db").purging.contains(&NodeId(3)));
+    let stored = SavedState { term: 1, state: state.inner }.into_new_cluster(NodeId(1), NEW, 1).unwrap();
+    let restored = SavedState::on_disk(&stored).unwrap().unwrap().state;
+    restored.check();
+    assert!(restored.vms.is_empty() && restored.hosts[&NodeId(3)].purging.is_empty());
+}
+
+/// They have the same key, so the secrets of one would reveal those of the other.
+#[test]
+fn clusters_from_one_backup_share_no_nonce() {
+    let secrets = Secrets::Open([("token".to_owned(), Secret::from(b"abc".to_vec()))].into());
+    let spec = VmSpec { secrets, ..spec() };
+    let mut cluster = Cluster::of(1);
+    cluster.write(create("first", spec.clone())).unwrap_err();
+    cluster.run(SECOND);
+    cluster.write(create("first", spec.clone())).unwrap();
+    let backup = cluster.saved(1);
+    let [one, other] = [NEW, ClusterId(9)].map(|id| {
+        cluster.restore(1, backup.clone(), id);
+        cluster.run(secs(10));
+        cluster.write(create("web", spec.clone())).unwrap();
+        cluster.vm("web").unwrap().spec.secrets.clone()
+    });
+    assert!(matches!(one, Secrets::Sealed { key: 1, .. }), "{one:?}");
+    assert_ne!(one, other);
+}
+
+#[test]
+fn host_that_has_joined_again_with_its_key_is_restored_under_its_new_id() {
+    let mut state = TestState::new(1);
+    for node in [2, 5] {
+        state.add_host(node, host().with_key(Some(key_of(2))));
+    }
+    let saved = SavedState { term: 1, state: state.inner };
+    assert_eq!([2, 3].map(|key| saved.node_with(key_of(key))), [NodeId(5), NodeId(6)]);
 }

@@ -63,6 +63,11 @@ fn reply(answer: &Answer) -> Reply {
 }
 
 impl Clients {
+    /// The clients of a cluster that is restored from this one.
+    pub(super) fn copy(&self) -> Self {
+        Self { numbers: self.numbers, done: self.done.clone(), needs_key: self.needs_key, ..Self::default() }
+    }
+
     pub(super) fn next_id(&mut self) -> RequestId {
         self.numbers += 1;
         RequestId { client: ClientId(self.numbers / 8), sequence: self.numbers, born: Revision(0) }

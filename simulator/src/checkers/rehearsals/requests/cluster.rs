@@ -1,6 +1,6 @@
 //! The leader and its surroundings. Each of its effects goes to the model that judges it.
 
-use blixard_node::ids::{NodeId, Ticket};
+use blixard_node::ids::{ClusterId, NodeId, Ticket};
 use blixard_node::input::Input;
 use blixard_node::message::Body;
 use blixard_node::rng::Rng;
@@ -47,12 +47,31 @@ impl Cluster {
     }
 
     pub(super) fn restore(&mut self, rng: &mut Rng) -> Outcome {
-        let (leader, has_key) = self.leader.restored(rng)?;
+        let (leader, has_key) = self.leader.restored(ClusterId(self.state().cluster.0 + 1), rng)?;
         (self.leader, self.leases) = (leader, Leases::default());
         if !has_key {
             self.vault.lose_key();
         }
         self.pass(Duration::ZERO)
+    }
+
+    /// Restores a second cluster from the same state, which ends after `work`.
+    pub(super) fn test_restore(
+        &mut self,
+        rng: &mut Rng,
+        work: impl FnOnce(&mut Self, &mut Rng) -> Outcome,
+    ) -> Outcome {
+        let (leader, has_key) = self.leader.restored(ClusterId(!self.state().cluster.0), rng)?;
+        let (workers, (leases, sent)) = (Workers::new(leader.state().level), Default::default());
+        let (clients, vault) = (self.clients.copy(), self.vault.clone());
+        let mut second = Self { leader, clients, workers, leases, vault, sent };
+        if !has_key {
+            second.vault.lose_key();
+        }
+        second.pass(Duration::ZERO)?;
+        work(&mut second, rng)?;
+        self.vault.add_nonces_of(second.vault);
+        Ok(())
     }
 
     pub(super) fn heartbeats(&mut self, rng: &mut Rng) -> Vec<Input> {

@@ -92,8 +92,8 @@ impl Leader {
         Self::open(self.node().config().clone(), self.disk.clone(), self.now(), rng)
     }
 
-    /// The leader of a cluster that is restored from this one, and whether it has the key for secrets.
-    pub(super) fn restored(&self, rng: &mut Rng) -> Outcome<(Self, bool)> {
+    /// The leader of a `cluster` that is restored from this one, and whether it has the key for secrets.
+    pub(super) fn restored(&self, cluster: ClusterId, rng: &mut Rng) -> Outcome<(Self, bool)> {
         let (state, mut saved) = (self.state(), saved(&self.disk));
         let can_lead = |node: &NodeId| {
             let is_itself =
@@ -107,9 +107,11 @@ impl Leader {
             || state.keyring.copies.iter().any(|copy| copy.reader.node == node);
         let opens = saved.open_secrets(&hosts::private_key(operator), Reader { node, key: hosts::key(node) });
         rules(&[(opens != has_key, "opens a backup with a wrong recovery key, or not with the right one")])?;
-        let disk =
-            saved.into_new_cluster(node, ClusterId(state.cluster.0 + 1), rng.u64()).expect("small numbers");
-        Ok((Self::open(config(node, &state.settings, rng), disk, self.now(), rng)?, has_key))
+        let disk = saved.into_new_cluster(node, cluster, rng.u64()).expect("small numbers");
+        let leader = Self::open(config(node, &state.settings, rng), disk, self.now(), rng)?;
+        let purges = leader.state().vms.values().any(|vm| !vm.purging.is_empty());
+        rules(&[(purges, "repeats a deletion after a restore, although a newer VM may have got the name")])?;
+        Ok((leader, has_key))
     }
 
     pub(super) fn node(&self) -> &Node {

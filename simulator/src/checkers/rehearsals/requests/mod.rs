@@ -28,6 +28,8 @@ use clients::Ask;
 use cluster::Cluster;
 
 const STEPS: usize = 80;
+/// The steps of a cluster that only tests a restore.
+const TEST_STEPS: usize = 6;
 /// The time between two rounds of heartbeats.
 const ROUND: Duration = Duration::from_millis(500);
 
@@ -55,6 +57,11 @@ fn step(cluster: &mut Cluster, rng: &mut Rng, story: &mut Story) -> Outcome {
     let node = hosts::other_than(cluster.leader.id(), rng);
     match rng.below(96) {
         0 => {
+            story.push("an operator tests a restore");
+            // The copy of the generator keeps the later steps of recorded seeds.
+            cluster.test_restore(&mut rng.clone(), |second, rng| {
+                (0..TEST_STEPS).try_for_each(|_| requests(second, rng, story))
+            })?;
             story.push("the cluster is restored");
             cluster.restore(rng)
         }

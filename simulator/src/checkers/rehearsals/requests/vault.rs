@@ -14,7 +14,7 @@ pub(super) const IDENTITY: &str = "blixard-identity";
 const NONCE_LEN: usize = 24;
 
 /// The open secrets by the nonce of their sealed form. None if their key is lost.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Vault(BTreeMap<Vec<u8>, Option<Secrets>>);
 
 pub(super) fn newest_spec(vm: &Vm) -> &VmSpec {
@@ -43,6 +43,13 @@ fn merged(new: &Secrets, old: Option<&Secrets>) -> Secrets {
 impl Vault {
     pub(super) fn lose_key(&mut self) {
         self.0.values_mut().for_each(|open| *open = None);
+    }
+
+    /// Remembers the nonces of another cluster that has the same key.
+    pub(super) fn add_nonces_of(&mut self, other: Self) {
+        for nonce in other.0.into_keys() {
+            self.0.entry(nonce).or_default();
+        }
     }
 
     pub(super) fn open<'a>(&'a self, secrets: &'a Secrets) -> Option<&'a Secrets> {

@@ -12,7 +12,7 @@ use crate::error::RequestError;
 use crate::ids::NodeId;
 use crate::probes::Probe;
 use crate::request::{Reply, Request, Response, Write};
-use crate::secrets::{OpenKeyring, Secrets};
+use crate::secrets::{Nonce, OpenKeyring, Secrets};
 use crate::spec::{VmName, VmSpec, Wanted};
 use crate::state::Vm;
 use crate::state::apply::fingerprint;
@@ -125,20 +125,26 @@ impl Leader<'_> {
         | Write::ApplyVm { name, spec, .. } = &mut write
             && !spec.secrets.is_empty()
         {
-            self.leader_state.nonces += 1;
             let seal = if is_update { Self::sealed_for_update } else { Self::sealed };
             let secrets = ctx.confidentially(|key| {
                 let keyring = self.state.keyring.open(me, key);
                 keyring.and_then(|keyring| seal(self, name, spec, &keyring)).unwrap_or_default()
             });
+            self.leader_state.nonces += 1;
             let secrets = Some(secrets).filter(|secrets| !secrets.is_empty())?;
             *spec = spec.with_secrets(|_| Some(secrets));
         }
         Some(write)
     }
 
+    /// The next nonce. The caller counts it if it is used.
+    pub(super) fn nonce(&self) -> Nonce {
+        let (term, number) = (self.leader_state.term, self.leader_state.nonces + 1);
+        Nonce { cluster: self.state.cluster, term, number }
+    }
+
     fn sealed(&self, name: &VmName, new: &VmSpec, keyring: &OpenKeyring) -> Option<Secrets> {
-        keyring.seal(name, &new.secrets, (self.leader_state.term, self.leader_state.nonces))
+        keyring.seal(name, &new.secrets, self.nonce())
     }
 
     /// Secrets that do not change keep their sealed form, so that the VM needs no restart for them.
@@ -159,7 +165,7 @@ impl Leader<'_> {
             known.first().map_or_else(|| new.secrets.clone(), |(_, open)| new.secrets.keeping(open));
         match known.iter().find(|(_, open)| *open == secrets) {
             Some((sealed, _)) => Some(Secrets::clone(sealed)),
-            None => keyring.seal(name, &secrets, (self.leader_state.term, self.leader_state.nonces)),
+            None => keyring.seal(name, &secrets, self.nonce()),
         }
     }
 

@@ -196,10 +196,9 @@ impl Leader<'_> {
         let operator = self.state.keyring.recovery.map(|key| Reader { node: Reader::RECOVERY, key });
         let readers: Vec<_> = nodes.into_iter().filter_map(reader).chain(operator).collect();
         let is_member = |node| self.state.hosts.contains_key(&node);
-        let unique = (self.leader_state.term, self.leader_state.nonces + 1);
-        let (me, keyring) = (ctx.id(), &self.state.keyring);
+        let (me, keyring, nonce) = (ctx.id(), &self.state.keyring, self.nonce());
         if let Some(change) =
-            ctx.confidentially(|key| keyring.next_change((me, key), &readers, is_member, unique))
+            ctx.confidentially(|key| keyring.next_change((me, key), &readers, is_member, nonce))
         {
             self.leader_state.nonces += 1;
             self.propose_task(Task::ShareKeyring, Action::ChangeKeyring(change), ctx);

@@ -1,5 +1,7 @@
 //! `blixard node`.
 
+mod new_store;
+
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -8,17 +10,17 @@ use std::sync::Arc;
 
 use blixard_node::command::HostSpec;
 use blixard_node::config::{NodeConfig, Settings};
-use blixard_node::ids::{ClusterId, Incarnation, NodeId};
+use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::key::Key;
 use blixard_node::level::Level;
 use blixard_node::member::Member;
-use blixard_node::recovery;
 use blixard_node::spec::{Labels, Resources, validate_labels};
 use blixard_node::stored::Identity;
 use blixard_runtime::{Disk as _, DiskError};
 use clap::{Args, ValueEnum};
 use tokio::net::TcpSocket;
 
+use self::new_store::{end_old_runs_first, leave_cluster};
 use super::daemon_process::{LogFormat, raise_file_limit, shutdown_signal, start_logging};
 use super::dashboard_port::DashboardOptions;
 use super::data_dir;
@@ -26,7 +28,7 @@ use super::image_store_args::ImageStoreArgs;
 use super::metrics_port::MetricsArgs;
 use super::record_args::{self, RecorderArgs};
 use crate::api::metrics::HostPaths;
-use crate::daemon::{self, AnyDisk, Config, DataDir, End, HostClock, Parts, Storage, store};
+use crate::daemon::{self, AnyDisk, Config, DataDir, End, HostClock, Parts, Storage};
 use crate::discovery::{self, Candidate, Discovery, Source};
 use crate::hypervisor::copies::{self, Copies};
 use crate::hypervisor::pools::{self, Pools};
@@ -417,30 +419,6 @@ async fn find_cluster(
     }
     config.node.cluster = config.invite.as_ref().map(|invite| invite.cluster);
     Ok(disk)
-}
-
-/// A host that has lost only its store may still run VMs. A restored cluster takes its join as proof that they
-/// have ended.
-fn end_old_runs_first(
-    node: NodeId,
-    disk: AnyDisk,
-    runs: &StateDir,
-    data_dir: &Path,
-) -> Result<AnyDisk, Failure> {
-    if runs.attempts().is_ok_and(|attempts| attempts.is_empty()) {
-        return Ok(disk);
-    }
-    tracing::warn!("the store is new: ending all VMs of this host before it joins");
-    leave_cluster(Identity { cluster: ClusterId(0), node, incarnation: Incarnation(0) }, disk, data_dir)
-}
-
-/// Replaces the store by that of a node without a cluster. The volumes and the key stay.
-fn leave_cluster(own: Identity, disk: AnyDisk, data_dir: &Path) -> Result<AnyDisk, Failure> {
-    drop(disk);
-    let seed = super::random_u64().map_err(Failure::internal)?;
-    store::replace(data_dir, recovery::without_cluster(own, seed))
-        .and_then(|()| AnyDisk::open(Storage::Redb, data_dir))
-        .map_err(|error| Failure::failed(error.code(), error))
 }
 
 /// Starts the watchdog, if there is one. From then on, it resets this host unless it is fed.

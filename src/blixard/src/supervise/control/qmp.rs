@@ -202,8 +202,10 @@ impl Qmp {
         match event {
             "SHUTDOWN" => {
                 self.shutdown = Some(data.map(|data| data.reason).unwrap_or_default());
-                // A guest that ended at once has still run.
-                self.health.set_guest_runs(now, events);
+                // A guest that ended at once has still run, unless it has not arrived yet.
+                if !self.receives {
+                    self.health.set_guest_runs(now, events);
+                }
                 self.health.expect_exit(now);
             }
             "GUEST_PANICKED" => self.panicked = true,

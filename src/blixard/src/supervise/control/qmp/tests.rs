@@ -19,9 +19,13 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
+        Self::receiving(&[])
+    }
+
+    fn receiving(commands: &[QmpCommand]) -> Self {
         let (ours, qemu) = UnixStream::pair().unwrap();
         qemu.set_nonblocking(true).unwrap();
-        Self { qmp: Qmp::new(Connection::open(Some(ours.into())), &[], 0), qemu: Some(qemu), now: 0 }
+        Self { qmp: Qmp::new(Connection::open(Some(ours.into())), commands, 0), qemu: Some(qemu), now: 0 }
     }
 
     /// A controller whose guest runs.
@@ -244,4 +248,12 @@ fn power_down_also_presses_ctrl_alt_delete() {
     );
     // An error for the keys is ignored.
     assert_eq!(bench.receive(r#"{"id": 4, "error": {"class": "GenericError", "desc": "no keyboard"}}"#), []);
+}
+
+/// Otherwise, the cluster would choose disks that are only partly copied.
+#[test]
+fn receiver_that_is_ended_by_a_signal_has_not_received_the_guest() {
+    let command = QmpCommand { execute: "migrate-incoming".into(), arguments: "{}".into() };
+    let mut bench = Bench::receiving(&[command]);
+    assert_eq!(bench.receive(r#"{"event": "SHUTDOWN", "data": {"reason": "host-signal"}}"#), []);
 }

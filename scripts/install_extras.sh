@@ -8,7 +8,7 @@ set -euo pipefail
 declare -A package=(
     [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [as]=binutils [nix]=nix-bin [ip]=iproute2
     [ssh]=openssh-client [passt]=passt [chromium]=chromium [chromedriver]=chromium-driver
-    [gpg]=gpg [gpg-agent]=gpg-agent [gpgv]=gpgv [xz]=xz-utils [zstd]=zstd
+    [gpg]=gpg [gpg-agent]=gpg-agent [gpgv]=gpgv [xz]=xz-utils [zstd]=zstd [strace]=strace
 )
 look() {
     missing=()

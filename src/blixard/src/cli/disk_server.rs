@@ -45,10 +45,7 @@ pub(super) fn run(args: DiskServerArgs) -> Exit {
         DiskServerCommand::Open { disk, run, size } => {
             server.open(&disk, &run, size).map(|()| format!("{disk} is open for {run}"))
         }
-        DiskServerCommand::Reopen => server.reopen().map(|disks| match &disks[..] {
-            [] => "there is no disk to open".into(),
-            disks => format!("open again: {}", disks.join(", ")),
-        }),
+        DiskServerCommand::Reopen => reopen(&server, output),
     };
     match done {
         Ok(text) => {
@@ -61,4 +58,20 @@ pub(super) fn run(args: DiskServerArgs) -> Exit {
             error.exit()
         }
     }
+}
+
+/// A disk that stays closed is only a warning. After an error, systemd would stop the server of all disks.
+fn reopen(server: &DiskServer, output: Output) -> Result<String, String> {
+    let mut opened = Vec::new();
+    for (disk, result) in server.reopen()? {
+        match result {
+            Ok(()) => opened.push(disk),
+            Err(reason) => output.progress(&format!("warning: the disk {disk} stays closed: {reason}")),
+        }
+    }
+    Ok(if opened.is_empty() {
+        "no disk was opened".into()
+    } else {
+        format!("open again: {}", opened.join(", "))
+    })
 }

@@ -14,17 +14,19 @@ use crate::supervise::unix_socket;
 
 /// The longest line, in bytes. A guest can send anything in the name of its agent.
 const LINE_LEN_MAX: usize = 1 << 20;
-/// The most values in a line. Each takes a hundred times its text in memory.
-const VALUES_MAX: usize = 8_192;
 
 #[derive(Debug)]
-pub(in crate::hypervisor) struct JsonSocket(BufReader<UnixStream>);
+pub(in crate::hypervisor) struct JsonSocket {
+    stream: BufReader<UnixStream>,
+    /// The most values in a line. Each takes a hundred times its text in memory.
+    values_max: usize,
+}
 
 impl JsonSocket {
-    pub(in crate::hypervisor) fn connect(path: &Path) -> io::Result<Self> {
+    pub(in crate::hypervisor) fn connect(path: &Path, values_max: usize) -> io::Result<Self> {
         let stream = UnixStream::from(unix_socket::connect(path, SocketType::STREAM)?);
         stream.set_nonblocking(false)?;
-        Ok(Self(BufReader::new(stream)))
+        Ok(Self { stream: BufReader::new(stream), values_max })
     }
 
     pub(in crate::hypervisor) fn ask(
@@ -39,8 +41,8 @@ impl JsonSocket {
     }
 
     pub(in crate::hypervisor) fn send(&mut self, line: &[u8], time: Duration) -> io::Result<()> {
-        self.0.get_ref().set_write_timeout(Some(time))?;
-        self.0.get_mut().write_all(line)
+        self.stream.get_ref().set_write_timeout(Some(time))?;
+        self.stream.get_mut().write_all(line)
     }
 
     /// Gives QEMU an open file, which later commands can name.
@@ -56,7 +58,7 @@ impl JsonSocket {
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&files));
         // The line is short, and so sent as a whole.
-        sendmsg(self.0.get_ref(), &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
+        sendmsg(self.stream.get_ref(), &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
         self.answer(Instant::now() + time).map(drop)
     }
 
@@ -64,7 +66,7 @@ impl JsonSocket {
     pub(in crate::hypervisor) fn answer(&mut self, until: Instant) -> io::Result<Value> {
         loop {
             let line = self.read_to(b'\n', until)?;
-            if line.iter().filter(|byte| b"{[,".contains(byte)).count() > VALUES_MAX {
+            if line.iter().filter(|byte| b"{[,".contains(byte)).count() > self.values_max {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             let mut line: Value = serde_json::from_slice(&line)?;
@@ -98,14 +100,14 @@ impl JsonSocket {
             if left.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            self.0.get_ref().set_read_timeout(Some(left))?;
-            let part = self.0.fill_buf()?;
+            self.stream.get_ref().set_read_timeout(Some(left))?;
+            let part = self.stream.fill_buf()?;
             if part.is_empty() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let len = part.iter().position(|byte| *byte == end).map_or(part.len(), |at| at + 1);
             read.extend_from_slice(&part[..len]);
-            self.0.consume(len);
+            self.stream.consume(len);
         }
         Ok(read)
     }

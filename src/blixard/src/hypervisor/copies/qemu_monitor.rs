@@ -17,6 +17,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// How long QEMU may take from its start until it listens.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(5);
+/// The most values in an answer. A storage server lists five for each disk.
+const VALUES_MAX: usize = 65_536;
 
 /// A connection to QEMU, which accepts one at a time. Needs the lock of the volumes.
 #[derive(Debug)]
@@ -55,7 +57,7 @@ impl QemuMonitor {
     }
 
     pub(in crate::hypervisor) fn at(socket: &Path) -> io::Result<Self> {
-        let mut monitor = Self(JsonSocket::connect(socket)?);
+        let mut monitor = Self(JsonSocket::connect(socket, VALUES_MAX)?);
         monitor.ask("qmp_capabilities", &json!({}))?;
         Ok(monitor)
     }

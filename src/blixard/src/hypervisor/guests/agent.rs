@@ -13,6 +13,9 @@ use super::printable;
 use crate::hypervisor::copies::json_socket::JsonSocket;
 use crate::supervise::boot_time;
 
+/// The most values in an answer.
+const VALUES_MAX: usize = 8_192;
+
 /// How long a client waits for its turn.
 const TURN_MAX: Duration = Duration::from_secs(10);
 
@@ -47,7 +50,7 @@ impl Agent {
     /// Connects to the agent of a guest, if one answers in this time.
     pub(crate) fn connect(path: &Path, time: Duration) -> io::Result<Self> {
         let _turn = Turn::take(path)?;
-        let mut socket = JsonSocket::connect(path)?;
+        let mut socket = JsonSocket::connect(path, VALUES_MAX)?;
         let (until, id) = (Instant::now() + time, boot_time());
         // The agent may still send answers to earlier clients. This one has its own number, and begins with
         // a byte that JSON does not contain (QEMU, `qga/qapi-schema.json`).

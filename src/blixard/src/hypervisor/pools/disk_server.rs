@@ -4,6 +4,7 @@
 //! ends the older export and its connections, and waits until the writes that had arrived are done. The
 //! file with the last run ensures that a delayed request of an earlier run changes nothing.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -65,27 +66,29 @@ impl DiskServer {
         self.export(&mut monitor, disk, run)
     }
 
-    /// Opens all disks for their last runs, after `qemu-storage-daemon` was started again.
-    pub fn reopen(&self) -> Result<Vec<String>, String> {
+    /// Opens all disks for their last runs, after `qemu-storage-daemon` was started again. Returns the result
+    /// for each disk.
+    pub fn reopen(&self) -> Result<BTreeMap<String, Result<(), String>>, String> {
         let _lock = self.lock()?;
         let mut monitor = self.connect()?;
-        let mut opened = Vec::new();
+        let mut results = BTreeMap::new();
         let failed = |error| format!("{}: {error}", self.folder.display());
         for file in fs::read_dir(&self.folder).map_err(failed)? {
             let name = file.map_err(failed)?.file_name().to_string_lossy().into_owned();
             let Some(disk) = name.strip_suffix(".run").filter(|disk| check_disk_name(disk).is_ok()) else {
                 continue;
             };
-            if let Some(run) = self.last_run(disk)?
+            if let Some(run) = self.last_run(disk).transpose()
                 && self.path(disk).exists()
             {
-                close(&mut monitor, disk)?;
-                self.export(&mut monitor, disk, run)?;
-                opened.push(disk.to_owned());
+                let result = run.and_then(|run| {
+                    close(&mut monitor, disk)?;
+                    self.export(&mut monitor, disk, run)
+                });
+                results.insert(disk.to_owned(), result);
             }
         }
-        opened.sort();
-        Ok(opened)
+        Ok(results)
     }
 
     fn path(&self, disk: &str) -> PathBuf {
@@ -146,6 +149,7 @@ impl DiskServer {
         let (file, size) = (file.map_err(failed)?, size.map_or(0, |size| size.0));
         if file.metadata().map_err(failed)?.len() < size {
             file.set_len(size).and_then(|()| file.sync_all()).map_err(failed)?;
+            File::open(&self.folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
         }
         Ok(())
     }
@@ -156,7 +160,10 @@ impl DiskServer {
         let file =
             json!({ "driver": "file", "node-name": id, "filename": self.path(disk), "discard": "unmap" });
         monitor.ask("blockdev-add", &file).map_err(failed)?;
-        let export = json!({ "type": "nbd", "id": id, "node-name": id, "name": name, "writable": true });
+        // Guests outlive a power loss of this server. They would not notice that its cache is lost.
+        let export = json!({
+            "type": "nbd", "id": id, "node-name": id, "name": name, "writable": true, "writethrough": true,
+        });
         monitor.ask("block-export-add", &export).map(drop).map_err(failed)
     }
 }
@@ -167,7 +174,7 @@ fn close(monitor: &mut QemuMonitor, disk: &str) -> Result<(), String> {
     let failed = |error| format!("qemu-storage-daemon cannot close the disk {disk}: {error}");
     let until = Instant::now() + CLOSE_MAX;
     let mut asked = false;
-    while has(monitor, "query-block-exports", "id", &id).map_err(failed)? {
+    while is_exported(monitor, &id).map_err(failed)? {
         if !asked {
             monitor.ask("block-export-del", &json!({ "id": id, "mode": "hard" })).map_err(failed)?;
             asked = true;
@@ -177,15 +184,14 @@ fn close(monitor: &mut QemuMonitor, disk: &str) -> Result<(), String> {
             sleep(RETRY);
         }
     }
-    if has(monitor, "query-named-block-nodes", "node-name", &id).map_err(failed)? {
-        monitor.ask("blockdev-del", &json!({ "node-name": id })).map_err(failed)?;
-    }
+    // Fails if the file is not open. If it stays open for another reason, QEMU refuses to open it again.
+    let _ = monitor.ask("blockdev-del", &json!({ "node-name": id }));
     Ok(())
 }
 
-fn has(monitor: &mut QemuMonitor, query: &str, key: &str, id: &str) -> io::Result<bool> {
-    let list = monitor.ask(query, &json!({}))?;
-    let has_id = |entry: &Value| entry[key].as_str() == Some(id);
+fn is_exported(monitor: &mut QemuMonitor, id: &str) -> io::Result<bool> {
+    let list = monitor.ask("query-block-exports", &json!({}))?;
+    let has_id = |entry: &Value| entry["id"].as_str() == Some(id);
     Ok(list.as_array().is_some_and(|list| list.iter().any(has_id)))
 }
 

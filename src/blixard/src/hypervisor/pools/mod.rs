@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use blixard_node::hypervisor::Run;
-use blixard_node::spec::{FailoverPolicy, VmName};
+use blixard_node::spec::{FailoverPolicy, Isolation, VmName};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -171,6 +171,12 @@ impl Pool {
             return Err(format!(
                 "the pool {name:?} has no fence, so the VM must not fail over: set failover = \"wait\", or add \
                  a fence to the pool"
+            ));
+        }
+        if self.fence.is_empty() && vm.spec.isolation() != Isolation::Run {
+            return Err(format!(
+                "the pool {name:?} has no fence, so the VM must be pinned to its host: remove on_isolation, or \
+                 add a fence to the pool"
             ));
         }
         Ok(())

@@ -67,3 +67,15 @@ fn errors_name_the_fix() {
     let missing = Pools::new(Path::new("/no/pools")).open("fast").unwrap_err();
     assert_eq!(missing, "this host does not have the pool \"fast\": create /no/pools/fast.toml");
 }
+
+/// Without the pin, `vm stop` and `vm start` would move it while its host is cut off.
+#[test]
+fn vm_without_a_fence_must_be_pinned() {
+    for isolation in [Isolation::Freeze, Isolation::Stop] {
+        let (failover, on_isolation) = (FailoverPolicy::Wait, Some(isolation));
+        let spec = VmSpec { failover, on_isolation, ..test_spec("qemu", Vec::new()) };
+        let refused = plan("[disk]\nfilename = '/mnt/{disk}'", &spec).unwrap_err();
+        assert!(refused.contains("remove on_isolation"), "{refused}");
+        plan(NBD, &spec).unwrap();
+    }
+}

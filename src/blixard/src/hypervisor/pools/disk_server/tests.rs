@@ -1,7 +1,9 @@
+use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use super::*;
 use crate::hypervisor::tool;
+use crate::hypervisor::volumes::qemu_img;
 
 /// A running `qemu-storage-daemon`.
 struct Server {
@@ -37,10 +39,13 @@ impl Server {
         self.process = spawn(&self.disks);
     }
 
+    fn address(&self, export: &str) -> String {
+        format!("nbd+unix:///{export}?socket={}", self.folder.path().join("nbd.sock").display())
+    }
+
     /// Runs a command of `qemu-io` on an export.
     fn io(&self, export: &str, command: &str) -> bool {
-        let address =
-            format!("nbd+unix:///{export}?socket={}", self.folder.path().join("nbd.sock").display());
+        let address = self.address(export);
         let outcome = Command::new("qemu-io").args(["-f", "raw", "-c", command, &address]).output().unwrap();
         outcome.status.success() && !String::from_utf8_lossy(&outcome.stdout).contains("failed")
     }
@@ -77,7 +82,7 @@ fn disk_is_open_only_for_the_last_run() {
     assert!(refused.starts_with("vm12.e10 has opened the disk web.data already"), "{refused}");
     server.restart();
     assert!(!server.io("web.data.vm12.e10", "read 0 64k"));
-    assert_eq!(server.disks.reopen().unwrap(), ["web.data"]);
+    assert_eq!(server.disks.reopen().unwrap(), [("web.data".into(), Ok(()))].into());
     assert!(server.io("web.data.vm12.e10", "read -P 1 0 64k"));
     // The run may start again under the same epoch.
     server.disks.open("web.data", "vm12.e10", None).unwrap();
@@ -97,4 +102,54 @@ fn wrong_names_are_refused_before_anything_happens() {
         assert_eq!(server.open(disk, run, None).unwrap_err(), reason);
     }
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn fence_works_with_hundreds_of_disks() {
+    let Some(server) = Server::start() else { return };
+    for vm in 0..400 {
+        fs::write(server.disks.path(&format!("web-{vm}.data")), [1; 512]).unwrap();
+        fs::write(server.disks.run_path(&format!("web-{vm}.data")), format!("vm{vm}.e1")).unwrap();
+    }
+    server.disks.reopen().unwrap();
+    server.disks.open("web-7.data", "vm7.e2", None).unwrap();
+    assert!(server.io("web-7.data.vm7.e2", "read -P 1 0 512"));
+    assert!(server.io("web-399.data.vm399.e1", "read -P 1 0 512"));
+}
+
+#[test]
+fn damaged_record_does_not_keep_other_disks_closed() {
+    let Some(mut server) = Server::start() else { return };
+    for disk in ["db.data", "web.data"] {
+        server.disks.open(disk, "vm1.e1", Some(Size(1 << 20))).unwrap();
+    }
+    fs::write(server.disks.run_path("db.data"), "").unwrap();
+    server.restart();
+    assert!(server.disks.reopen().unwrap()["db.data"].as_ref().unwrap_err().contains("is damaged"));
+    assert!(server.io("web.data.vm1.e1", "read 0 64k") && !server.io("db.data.vm1.e1", "read 0 64k"));
+}
+
+/// After a power loss of the server, QEMU connects again and does not repeat such writes.
+#[test]
+fn acknowledged_write_is_synced_without_a_flush_of_the_guest() {
+    if tool::find("strace").is_none() {
+        return eprintln!("skipped: strace is not installed");
+    }
+    let Some(server) = Server::start() else { return };
+    server.disks.open("web.data", "vm1.e1", Some(Size(1 << 20))).unwrap();
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-e", "fdatasync,pwritev2", "-p", &server.process.id().to_string()]);
+    let mut strace = strace.stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(strace.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let is_attached = lines.next().unwrap().contains("attached");
+    // The client flushes only at its end.
+    let writes = ["bench", "-w", "-f", "raw", "-c", "20", "-d", "1", &server.address("web.data.vm1.e1")];
+    qemu_img(&writes, CLOSE_MAX).unwrap();
+    drop(server);
+    let calls: String = lines.collect();
+    strace.wait().unwrap();
+    if !is_attached {
+        return eprintln!("skipped: this user cannot trace a process");
+    }
+    assert!(calls.matches("fdatasync(").chain(calls.matches("RWF_DSYNC")).count() >= 20, "{calls}");
 }

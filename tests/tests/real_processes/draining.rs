@@ -91,7 +91,7 @@ async fn guests_leave_a_drained_host_with_their_disks_and_come_back() {
     for other in ["1", "2"] {
         shown(&cluster, &["cluster", "cordon", other]);
     }
-    // A read-only disk without a base prevents a live move.
+    // A read-only disk prevents a live move.
     for (vm, more) in [("live", ""), ("copied", ", { volume = 'rom', size = '1MiB', readonly = true }")] {
         let disks = format!("disks = [{{ volume = 'data', size = '1MiB' }}{more}]");
         let payload = format!("kernel = {kernel:?}\ncmdline = 'name={vm}'\naccel = 'tcg'\n{disks}\n");

@@ -136,3 +136,15 @@ async fn guest_survives_if_a_daemon_is_killed_during_its_move() {
     }
     cluster.journals.assert_never_twice();
 }
+
+/// The disk may have changed since it was created from its base.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn read_only_disk_is_not_replaced_by_its_base() {
+    let cluster = Cluster::three().await;
+    let Some(kernel) = build_guest(cluster.folder()) else { return };
+    let disks = format!("disks = [{{ volume = 'rom', size = '1MiB', readonly = true, base = {kernel:?} }}]");
+    let payload = format!("kernel = {kernel:?}\ncmdline = 'name=db'\naccel = 'tcg'\n{disks}\n");
+    cluster.caller().create_and_start("db", qemu_vm(&payload, 32)).await;
+    let refused = run(&cluster, &["vm", "move", "db", "--live"]).unwrap_err();
+    assert!(refused.contains("read-only disk \"rom\""), "{refused}");
+}

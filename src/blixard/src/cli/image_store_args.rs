@@ -27,10 +27,10 @@ pub(super) struct ImageStoreArgs {
 
 impl ImageStoreArgs {
     /// The store. With a wrong catalogue, the daemon still runs its VMs.
-    pub(super) fn open(&self, state_dir: &Path) -> Arc<Store> {
+    pub(super) fn open(&self, data_dir: &Path, state_dir: &Path) -> Arc<Store> {
         if let Err(error) = Catalogue::load(self.image_catalogue.as_deref()) {
             tracing::error!(%error, "this node cannot download images");
         }
-        Arc::new(Store::new(state_dir, self.image_store_limit, self.image_catalogue.clone()))
+        Arc::new(Store::new(data_dir, state_dir, self.image_store_limit, self.image_catalogue.clone()))
     }
 }

@@ -254,7 +254,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
     let mut hypervisors = hypervisor::Config::new(data_dir.path().join("vms"));
     hypervisors.allow_process |= args.allow_process;
     hypervisors.image_dirs.extend(args.image_dirs.iter().cloned());
-    hypervisors.image_store = args.image_store.open(&hypervisors.state_dir);
+    hypervisors.image_store = args.image_store.open(data_dir.path(), &hypervisors.state_dir);
     hypervisors.pool_dir.clone_from(&args.pool_dir);
     hypervisors.data_dir = data_dir.path().into();
     match crate::net::local_socket::open_own_folder() {

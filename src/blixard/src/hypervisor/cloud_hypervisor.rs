@@ -151,7 +151,9 @@ impl CloudHypervisor {
         }
         for disk in &spec.disks {
             let readonly = if disk.readonly { "on" } else { "off" };
-            command.push(format!("path={},readonly={readonly}", volumes::path(&folder, disk).display()));
+            // Without the type, the guest could turn its disk into a qcow2 image that names a file of the host.
+            let path = volumes::path(&folder, disk);
+            command.push(format!("path={},image_type=raw,readonly={readonly}", path.display()));
         }
         command.push("--pvpanic".into());
         command
@@ -265,7 +267,7 @@ mod tests {
             --serial tty
             --console off
             --net tap=vm-a,mac=52:54:00:72:1e:f1
-            --disk path=/s/volumes/web/data.raw,readonly=off path=/s/volumes/web/ro.raw,readonly=on
+            --disk path=/s/volumes/web/data.raw,image_type=raw,readonly=off path=/s/volumes/web/ro.raw,image_type=raw,readonly=on
             --pvpanic"#]]
         .assert_eq(&backend.command(Path::new("/bin/ch"), vm, &own).join(" ").replace(" --", "\n--"));
     }

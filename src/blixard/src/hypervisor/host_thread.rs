@@ -146,8 +146,8 @@ impl HostThread {
 
     fn handle_request(&mut self, op: OpId, request: HypervisorRequest) {
         match request {
-            HypervisorRequest::Prepare { name, spec, artifact, .. } => {
-                self.prepare_pool.submit(Task { op, kind: Kind::Prepare, name, spec, artifact });
+            HypervisorRequest::Prepare { run, name, spec, artifact } => {
+                self.prepare_pool.submit(Task { op, kind: Kind::Prepare, id: run.vm, name, spec, artifact });
             }
             HypervisorRequest::Start { run, name, spec, artifact, deadline } => {
                 self.start_vm(op, run, (&name, &spec, artifact.as_deref()), deadline, Backend::plan);
@@ -180,7 +180,8 @@ impl HostThread {
                     self.complete(op, Err(HypervisorError::AlreadyRunning { epoch }));
                 }
                 None => {
-                    self.prepare_pool.submit(Task { op, kind: Kind::Purge, name, spec, artifact: None });
+                    let task = Task { op, kind: Kind::Purge, id: run.vm, name, spec, artifact: None };
+                    self.prepare_pool.submit(task);
                 }
             },
             HypervisorRequest::List => self.lists.push(op),

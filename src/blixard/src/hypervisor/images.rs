@@ -16,9 +16,13 @@ use tracing::warn;
 
 use super::Config;
 use super::run_dir::RunDir;
+use super::trusted_path::untrusted_part;
 
 /// Folder with images that a daemon of root accepts without being told.
 pub const FOLDER: &str = "/var/lib/blixard/images";
+
+/// Folders with secrets, besides those of the configuration: logins, and the environment of the daemon.
+const SECRET_FOLDERS: [&str; 2] = ["/etc/blixard", "/proc"];
 
 /// Time limit for opening a file. A dead network mount would otherwise block for hours.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +38,10 @@ const HEADER_LEN: u64 = 104;
 pub struct Images {
     /// Folders with permitted files. If there are none, all folders are permitted.
     folders: Vec<PathBuf>,
+    /// The same folders as the operator has named them, perhaps through links.
+    named_folders: Vec<PathBuf>,
     data_dir: PathBuf,
+    secret_folders: Vec<PathBuf>,
     /// Files that VMs had when this daemon started.
     earlier: Arc<BTreeSet<PathBuf>>,
     /// Threads that still wait for a file.
@@ -54,9 +61,13 @@ impl Images {
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let real = |path: &PathBuf| fs::canonicalize(path).unwrap_or_else(|_| path.clone());
+        let secret_folders =
+            [[config.secrets_dir.clone(), config.pool_dir.clone()], SECRET_FOLDERS.map(Into::into)];
         Self {
             folders: config.image_dirs.iter().map(real).collect(),
+            named_folders: config.image_dirs.clone(),
             data_dir: real(&config.data_dir),
+            secret_folders: secret_folders.iter().flatten().map(real).collect(),
             earlier: Arc::new(earlier_files(&config.state_dir)),
             stuck: Arc::default(),
         }
@@ -66,11 +77,12 @@ impl Images {
     pub fn open(&self, key: &str, path: &Path) -> Result<Image, String> {
         let name = format!("{key} {}", path.display());
         let named = path.to_owned();
-        let image = self.in_time(path, OPEN_TIMEOUT, move || Image::open(&named)).ok_or_else(|| {
+        let open = move || io::Result::Ok((untrusted_part(&named)?, Image::open(&named)?));
+        let opened = self.in_time(path, OPEN_TIMEOUT, open).ok_or_else(|| {
             format!("{name} cannot be opened within {} s: check its file system", OPEN_TIMEOUT.as_secs())
         })?;
-        let image = image.map_err(|error| format!("{name}: {error}"))?;
-        if let Err(reason) = self.check(&image.path) {
+        let (untrusted, image) = opened.map_err(|error| format!("{name}: {error}"))?;
+        if let Err(reason) = self.check(&image.path).and_then(|()| self.check_trust(path, untrusted)) {
             if !self.earlier.contains(path) {
                 return Err(format!("{name} {reason}"));
             }
@@ -103,10 +115,30 @@ impl Images {
         result
     }
 
+    /// Refuses a path with an untrusted part, unless it is in a folder for images. The operator trusts those.
+    fn check_trust(&self, path: &Path, untrusted: Option<PathBuf>) -> Result<(), String> {
+        let contains =
+            |folder| path.strip_prefix(folder).is_ok_and(|rest| rest.iter().all(|part| part != ".."));
+        match untrusted {
+            Some(part) if !self.folders.iter().chain(&self.named_folders).any(contains) => Err(format!(
+                "is not safe, because other users can change {}: copy the file to a folder of root",
+                part.display()
+            )),
+            _ => Ok(()),
+        }
+    }
+
     fn check(&self, path: &Path) -> Result<(), String> {
         let mut folders = self.folders.iter().filter(|folder| path.starts_with(folder));
-        if path.starts_with(&self.data_dir) && !folders.clone().any(|one| one.starts_with(&self.data_dir)) {
+        let hides = |private: &Path| {
+            path.starts_with(private) && !folders.clone().any(|one| one.starts_with(private))
+        };
+        if hides(&self.data_dir) {
             return Err("is in the data directory of the node: move it to another folder".into());
+        }
+        if let Some(folder) = self.secret_folders.iter().find(|folder| hides(folder)) {
+            let folder = folder.display();
+            return Err(format!("is in {folder}, which has secrets of the node: move it to another folder"));
         }
         if self.folders.is_empty() || folders.next().is_some() {
             return Ok(());
@@ -184,7 +216,7 @@ fn earlier_files(state_dir: &Path) -> BTreeSet<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     use rustix::fs::{CWD, FileType, Mode, mknodat};
 
@@ -253,5 +285,41 @@ mod tests {
         let everywhere = Images::new(&Config { image_dirs: Vec::new(), ..config });
         assert_eq!(reason(&everywhere, &path("other/b")), "");
         assert!(reason(&everywhere, &path("images/data/store")).contains("is in the data directory"));
+    }
+
+    #[test]
+    fn secrets_outside_the_data_directory_are_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        for name in ["secrets", "pools"] {
+            fs::create_dir(path(name)).unwrap();
+            fs::write(path(name).join("key"), "secret").unwrap();
+        }
+        let (secrets_dir, pool_dir) = (path("secrets"), path("pools"));
+        let config = Config { image_dirs: Vec::new(), secrets_dir, pool_dir, ..Config::new(path("data")) };
+        for file in [path("secrets/key"), path("pools/key"), "/proc/self/environ".into()] {
+            let reason = Images::new(&config).open("base", &file).unwrap_err();
+            assert!(reason.contains("which has secrets of the node"), "{reason}");
+        }
+    }
+
+    /// The hypervisor opens the path again at each start. It could lead to the node's key by then.
+    #[test]
+    fn path_that_another_user_can_change_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        for name in ["images", "shared"] {
+            fs::create_dir(path(name)).unwrap();
+            fs::set_permissions(path(name), fs::Permissions::from_mode(0o777)).unwrap();
+        }
+        fs::write(path("images/a"), "content").unwrap();
+        symlink("../images/a", path("shared/link")).unwrap();
+        symlink("shared/link", path("indirect")).unwrap();
+        let images = Images::new(&Config { image_dirs: vec![path("images")], ..Config::new(path("data")) });
+        images.open("initrd", &path("images/a")).unwrap();
+        for file in ["shared/link", "indirect", "images/../shared/link"] {
+            let reason = images.open("initrd", &path(file)).unwrap_err();
+            assert!(reason.contains("other users can change"), "{reason}");
+        }
     }
 }

@@ -15,6 +15,7 @@ pub mod closed_ports;
 pub mod cloud_hypervisor;
 pub mod copies;
 pub mod disks;
+mod ephemeral_disks;
 pub mod guests;
 mod host_thread;
 pub mod image_store;
@@ -36,6 +37,7 @@ mod secrets;
 pub mod supervisor_protocol;
 mod systemd;
 pub mod tool;
+mod trusted_path;
 pub mod usage;
 mod used_volumes;
 mod volume_lock;
@@ -112,7 +114,7 @@ impl Config {
         let (state_dir, is_root) = (state_dir.into(), rustix::process::geteuid().is_root());
         Self {
             data_dir: state_dir.clone(),
-            image_store: Arc::new(image_store::Store::new(&state_dir, image_store::LIMIT, None)),
+            image_store: Arc::new(image_store::Store::new(&state_dir, &state_dir, image_store::LIMIT, None)),
             secrets_dir: state_dir.join("secrets"),
             state_dir,
             program: "/proc/self/exe".into(),

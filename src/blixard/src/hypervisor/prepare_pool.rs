@@ -3,7 +3,8 @@
 //! Builds and copies of images have their own threads, so that they never delay other VMs.
 //!
 //! Each VM has at most one running operation. If the agent repeats a `prepare` that takes too long,
-//! two builds at the same time would write the same disks.
+//! two builds at the same time would write the same disks. The agent then waits only for the repeated
+//! operation, so that gets the result too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -11,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use blixard_node::hypervisor::{Done, HypervisorError};
-use blixard_node::ids::OpId;
+use blixard_node::ids::{OpId, VmId};
 use blixard_node::input::Input;
 use blixard_node::spec::{VmName, VmSpec};
 
@@ -19,7 +20,7 @@ use super::Sink;
 use super::backend::{self, Backend, Vm, prepare_error};
 use super::run_dir::StateDir;
 use super::volume_lock::{LOCKED, VolumeLock};
-use super::{copies, payload, volumes};
+use super::{copies, ephemeral_disks, payload, volumes};
 
 /// Threads for builds and copies, and as many for everything else.
 const THREADS: usize = 2;
@@ -36,6 +37,7 @@ pub(super) enum Kind {
 pub(super) struct Task {
     pub(super) op: OpId,
     pub(super) kind: Kind,
+    pub(super) id: VmId,
     pub(super) name: VmName,
     pub(super) spec: Arc<VmSpec>,
     pub(super) artifact: Option<String>,
@@ -44,6 +46,11 @@ pub(super) struct Task {
 impl Task {
     fn vm(&self) -> Vm<'_> {
         Vm::new(&self.name, &self.spec, self.artifact.as_deref())
+    }
+
+    fn repeats(&self, other: &Self) -> bool {
+        (self.kind, self.id, &self.spec, &self.artifact)
+            == (other.kind, other.id, &other.spec, &other.artifact)
     }
 }
 
@@ -67,6 +74,15 @@ struct Queue {
     /// VMs whose data is being removed.
     purging: BTreeSet<VmName>,
     closed: bool,
+}
+
+impl Queue {
+    /// Takes the next task of a VM, if it repeats the one that has just ended.
+    fn take_repeat(&mut self, ended: &Task) -> Option<OpId> {
+        let next = self.waiting.iter().position(|(_, task)| task.name == ended.name);
+        let repeat = next.filter(|at| self.waiting[*at].1.repeats(ended))?;
+        self.waiting.remove(repeat).map(|(_, task)| task.op)
+    }
 }
 
 impl PreparePool {
@@ -135,35 +151,16 @@ impl Shared {
         lock.map_err(|error| format!("cannot lock its volumes: {error}"))?.ok_or_else(|| LOCKED.into())
     }
 
-    fn keeps_volumes(&self, vm: &VmName) -> Result<bool, String> {
-        let folder = volumes::folder(self.state.root(), vm);
-        match volumes::kept(&folder) {
-            Ok(kept) => Ok(kept.is_some()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(volumes::explain_error("cannot list the volumes", &folder, &error)),
-        }
-    }
-
-    /// Fails if the backend would replace vanished volumes by new ones.
-    fn check_volumes_exist(&self, vm: &VmName) -> Result<(), String> {
-        let record = self.state.used_volumes.file(vm);
-        if !record.exists() || self.keeps_volumes(vm)? {
-            return Ok(());
-        }
-        Err(format!(
-            "its volumes are missing in {}: mount or import them. To start with new ones, remove the file {} on its host",
-            volumes::folder(self.state.root(), vm).display(),
-            record.display()
-        ))
-    }
-
     /// Runs tasks that are slow, or those that are not.
     fn run_tasks(&self, slow: bool) {
         while let Some(task) = self.next_task(slow) {
             let result = self.run(&task);
             // A start may follow as soon as the purge is reported.
             self.lock().purging.remove(&task.name);
-            self.complete(task.op, result);
+            let repeat = self.lock().take_repeat(&task);
+            for op in [task.op].into_iter().chain(repeat) {
+                self.complete(op, result.clone());
+            }
             // The VM's next task starts only now, so that its result comes later.
             self.lock().busy.remove(&task.name);
             self.changed.notify_all();
@@ -200,18 +197,7 @@ impl Shared {
         match task.kind {
             Kind::Prepare => {
                 let backend = backend::find(&self.backends, &task.spec.hypervisor)?;
-                super::guests::check(&task.spec).map_err(prepare_error)?;
-                self.check_volumes_exist(&task.name).map_err(prepare_error)?;
-                let artifact = backend.prepare(task.vm()).map_err(prepare_error)?;
-                let schedule = payload::schedule(&task.spec.payload);
-                schedule
-                    .and_then(|schedule| copies::remember_schedule(self.state.root(), &task.name, schedule))
-                    .map_err(prepare_error)?;
-                let keeps_volumes = self.keeps_volumes(&task.name).map_err(prepare_error)?;
-                if keeps_volumes {
-                    self.state.used_volumes.add(&task.name).map_err(prepare_error)?;
-                }
-                Ok(Done::Prepared { artifact, keeps_volumes })
+                self.prepare(backend, task).map_err(prepare_error)
             }
             // An update may have changed the VM's hypervisor, so all backends remove their data.
             Kind::Purge => {
@@ -222,6 +208,23 @@ impl Shared {
                 purged.map(|()| Done::Purged).map_err(|reason| HypervisorError::Uncertain { reason })
             }
         }
+    }
+
+    fn prepare(&self, backend: &dyn Backend, task: &Task) -> Result<Done, String> {
+        let (state_dir, name) = (self.state.root(), &task.name);
+        let folder = volumes::folder(state_dir, name);
+        let explain = |error| volumes::explain_error("the ephemeral disks", &folder, &error);
+        super::guests::check(&task.spec)?;
+        self.state.used_volumes.check(state_dir, name)?;
+        ephemeral_disks::remove_foreign(&folder, task.id).map_err(explain)?;
+        let artifact = backend.prepare(task.vm())?;
+        ephemeral_disks::claim(&folder, task.id).map_err(explain)?;
+        copies::remember_schedule(state_dir, name, payload::schedule(&task.spec.payload)?)?;
+        let keeps_volumes = volumes::keeps_any(&folder)?;
+        if keeps_volumes {
+            self.state.used_volumes.add(name)?;
+        }
+        Ok(Done::Prepared { artifact, keeps_volumes })
     }
 }
 
@@ -267,7 +270,8 @@ mod tests {
 
     fn task(op: u64, kind: Kind, name: &str) -> Task {
         let spec = backend::test_spec("slow", Vec::new());
-        Task { op: OpId(op), kind, name: VmName::new(name).unwrap(), spec: Arc::new(spec), artifact: None }
+        let name = VmName::new(name).unwrap();
+        Task { op: OpId(op), kind, id: VmId(1), name, spec: Arc::new(spec), artifact: None }
     }
 
     /// The pool, the calls of its backend, the sender that unblocks one, and the completed tasks.
@@ -314,7 +318,7 @@ mod tests {
         pool.submit(task(1, Kind::Prepare, "slow"));
         assert_eq!(next_call(), "prepare slow");
         pool.submit(task(2, Kind::Prepare, "slow"));
-        pool.submit(task(3, Kind::Prepare, "slow"));
+        pool.submit(Task { artifact: Some("newer".into()), ..task(3, Kind::Prepare, "slow") });
         pool.submit(task(4, Kind::Purge, "slow"));
         assert!(pool.is_purging(&VmName::new("slow").unwrap()));
         pool.submit(task(5, Kind::Prepare, "quick"));
@@ -327,5 +331,32 @@ mod tests {
         assert_eq!((next_completed(), next_call().as_str()), (3, "purge slow"), "task 2 was replaced");
         assert_eq!(next_completed(), 4);
         assert!(!pool.is_purging(&VmName::new("slow").unwrap()));
+    }
+
+    /// Otherwise, the agent would never learn of a build that fails slowly.
+    #[test]
+    fn repeated_task_gets_the_result_of_the_running_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let (pool, called, unblock, completed) = pool(folder.path());
+        pool.submit(task(1, Kind::Prepare, "slow"));
+        called.recv_timeout(TIMEOUT).unwrap();
+        pool.submit(task(2, Kind::Prepare, "slow"));
+        unblock.send(()).unwrap();
+        assert_eq!([(); 2].map(|()| completed.recv_timeout(TIMEOUT)), [Ok(1), Ok(2)]);
+    }
+
+    #[test]
+    fn new_vm_does_not_get_the_ephemeral_disks_of_an_earlier_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let (pool, _called, _unblock, completed) = pool(folder.path());
+        let web = folder.path().join("volumes/web");
+        volumes::create_private_folder(&web).unwrap();
+        let disks = ["root.ephemeral.qcow2", "data.raw"].map(|disk| web.join(disk));
+        for (id, stays) in [(1, true), (1, true), (2, false), (2, true), (3, false)] {
+            disks.iter().for_each(|disk| std::fs::write(disk, "data").unwrap());
+            pool.submit(Task { id: VmId(id), ..task(1, Kind::Prepare, "web") });
+            completed.recv_timeout(TIMEOUT).unwrap();
+            assert_eq!(disks.each_ref().map(|disk| disk.exists()), [stays, true], "VM {id}");
+        }
     }
 }

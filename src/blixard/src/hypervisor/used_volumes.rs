@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use blixard_node::spec::VmName;
 
-use super::volumes::{create_private_folder, explain_error, kept};
+use super::copies::names_in;
+use super::volumes::{self, create_private_folder, explain_error, kept};
 
 #[derive(Clone, Debug)]
 pub(super) struct UsedVolumes(PathBuf);
@@ -18,8 +19,32 @@ impl UsedVolumes {
         Self(data_dir.join("used-volumes"))
     }
 
-    pub(super) fn file(&self, vm: &VmName) -> PathBuf {
+    pub(super) fn has(&self, vm: &VmName) -> bool {
+        self.file(vm).exists()
+    }
+
+    fn file(&self, vm: &VmName) -> PathBuf {
         self.0.join(vm.as_str())
+    }
+
+    /// Fails if the volumes of a VM have vanished.
+    pub(super) fn check(&self, state_dir: &Path, vm: &VmName) -> Result<(), String> {
+        let folder = volumes::folder(state_dir, vm);
+        if !self.has(vm) || volumes::keeps_any(&folder)? {
+            return Ok(());
+        }
+        Err(format!(
+            "its volumes are missing in {}: mount or import them. To start with new ones, remove the file {} on its host",
+            folder.display(),
+            self.file(vm).display()
+        ))
+    }
+
+    /// Fails if the volumes of any VM have vanished.
+    pub(super) fn check_all(&self, state_dir: &Path) -> Result<(), String> {
+        let vms = names_in(&self.0).map_err(|error| explain_error("cannot list the VMs", &self.0, &error))?;
+        vms.iter()
+            .try_for_each(|vm| self.check(state_dir, vm).map_err(|reason| format!("VM \"{vm}\": {reason}")))
     }
 
     /// Records the VM if there are volumes in `folder`, and forgets it otherwise.

@@ -176,7 +176,7 @@ pub(super) const DISKS_SOCKET: &str = "disks.sock";
 pub(super) const INCOMPLETE: &str = ".incomplete";
 
 /// The part of an ephemeral disk's file name before its format. No volume's name contains a dot.
-const EPHEMERAL: &str = ".ephemeral";
+pub(super) const EPHEMERAL: &str = ".ephemeral";
 
 /// The size of the disks that a VM needs again, and the time of the last write. None if it has no such
 /// disks.
@@ -187,6 +187,15 @@ pub(super) fn kept(folder: &Path) -> io::Result<Option<(u64, SystemTime)>> {
         kept = Some((bytes + metadata.len(), metadata.modified()?.max(written)));
     }
     Ok(kept)
+}
+
+/// Whether a VM has disks that it needs again. Its folder need not exist.
+pub(super) fn keeps_any(folder: &Path) -> Result<bool, String> {
+    match kept_files(folder) {
+        Ok(files) => Ok(!files.is_empty()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(explain_error("cannot list the volumes", folder, &error)),
+    }
 }
 
 /// The names of the disks that a VM needs again. Any other file counts too: the guests of `microvm-nix`
@@ -258,7 +267,7 @@ pub(super) fn prepare_folder(folder: &Path) -> Result<(), String> {
 /// Creates an empty disk.
 pub(super) fn create(folder: &Path, volume: &str, size: Size, format: Format) -> Result<(), String> {
     check_volume_name(volume)?;
-    create_private_folder(folder)?;
+    prepare_folder(folder)?;
     let disk = Disk { volume: volume.into(), size, format, base: None, readonly: false, ephemeral: false };
     prepare_disk(folder, &disk, || Ok(None))
 }

@@ -39,6 +39,12 @@ async fn full_store_removes_only_unused_images() {
     assert_eq!(kept, [true, true, false, true]);
     assert_refused(&cluster, &format!("image delete {in_spec}"), "VM \"web\" uses");
     assert_refused(&cluster, &format!("image delete {}", &hex(&backing)[..12]), "monday");
+    // The file system with the volumes is not mounted.
+    shell(cluster.data_dir(1), "mkdir -p used-volumes; touch used-volumes/db; mv vms/volumes away");
+    assert_refused(&cluster, &format!("image delete {}", &hex(&backing)[..12]), "volumes are missing");
+    assert_refused(&cluster, &import(6, "sixth"), "volumes are missing");
+    assert!(disk_of(&cluster, 1, &backing).exists());
+    shell(cluster.data_dir(1), "rm used-volumes/db; mv -T away vms/volumes");
     pinned(&cluster, &import(4, "alias"));
     for (name, stays) in [("base", true), ("alias", false)] {
         cli(&cluster, 1, &format!("image delete {name}")).unwrap();

@@ -23,7 +23,7 @@ use tonic::{Status, Streaming};
 use super::changes::SILENCE_MAX;
 use super::{Answered, Output, copying, forwarded_error};
 use crate::api::Api;
-use crate::hypervisor::copies::{CopyError, HeldDisks};
+use crate::hypervisor::copies::{CONVERT_MAX, CopyError, HeldDisks};
 use crate::net::{Tls, connect_for_copy};
 
 /// The length of the queue with hashes.
@@ -106,7 +106,9 @@ struct Export<'a, F> {
 impl<F: Fn(Status) -> io::Error> Read for Export<'_, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.data.is_empty() {
-            match self.runtime.block_on(timeout(SILENCE_MAX, self.stream.message())) {
+            // Before its first byte, the other host merges the disks with their images.
+            let silence = if self.sent.get() == 0 { CONVERT_MAX } else { SILENCE_MAX };
+            match self.runtime.block_on(timeout(silence, self.stream.message())) {
                 Ok(Ok(Some(chunk))) => self.data = chunk.data,
                 Ok(Ok(None)) => return Ok(0),
                 Ok(Err(status)) => return Err((self.fail)(status)),

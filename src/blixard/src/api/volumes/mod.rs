@@ -114,8 +114,8 @@ impl VolumeService for Services {
         }
         if let Some(to) = &to {
             api.check_without_volumes(to, "choose another name for the copy").await?;
-            api.check_stopped(to).await?;
         }
+        api.check_stopped(to.as_ref().unwrap_or(&vm)).await?;
         copying::copy(&api, move |copies, watch| {
             let restored = match &to {
                 Some(to) => copies.copy_to((&vm, &snapshot), to, watch),

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 use super::source::Source;
 use super::{Copies, CopyError};
-use crate::hypervisor::volumes::{self, check_volume_name, create_private_folder};
+use crate::hypervisor::volumes::{self, check_volume_name, prepare_folder};
 
 impl Copies {
     /// Moves a disk to another VM, which need not exist. `name` is its name there, if it gets a new one.
@@ -35,7 +35,7 @@ impl Copies {
             (None, _) => file.clone(),
         };
         let folder = volumes::folder(self.state.root(), to);
-        create_private_folder(&folder).map_err(refused)?;
+        prepare_folder(&folder).map_err(refused)?;
         let is_taken = Source::of_vm(self.state.root(), to)
             .is_ok_and(|disks| disks.find(to, volumes::disk_name(&file)).is_ok());
         let taken = || CopyError::DiskExists { vm: to.clone(), disk: volumes::disk_name(&file).into() };

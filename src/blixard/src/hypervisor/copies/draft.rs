@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use crate::hypervisor::volumes::create_private_folder;
+use crate::hypervisor::volumes::purge;
 
 /// The folder with all drafts, below the folder with the volumes.
 pub(super) const FOLDER: &str = ".drafts";
@@ -24,7 +24,7 @@ pub(super) struct Draft(PathBuf);
 impl Draft {
     pub(super) fn new(volumes: &Path) -> io::Result<Self> {
         let folder = volumes.join(FOLDER);
-        create_private_folder(&folder).map_err(io::Error::other)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
         loop {
             let path = folder.join(NEXT_NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
             match DirBuilder::new().mode(0o700).create(&path) {
@@ -67,9 +67,16 @@ impl Drop for Draft {
     }
 }
 
-/// Removes a folder in one step, and then its content.
+/// Removes a folder in one step, and then its content. On a full disk, it takes several steps.
 pub(super) fn discard(volumes: &Path, folder: &Path) -> io::Result<()> {
-    let draft = Draft::new(volumes)?;
+    let draft = match Draft::new(volumes) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            // First, so that nobody can restore half of a snapshot.
+            let _ = fs::remove_file(folder.join(super::RECORD));
+            return purge(folder).map_err(io::Error::other);
+        }
+        draft => draft?,
+    };
     match fs::rename(folder, draft.path().join("discarded")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

@@ -24,7 +24,8 @@ impl Copies {
         out: impl Write,
         watch: Watch<'_>,
     ) -> Result<(), CopyError> {
-        let lock = self.lock(vm)?;
+        // After a transfer, only the copy counts. So it must contain the last write.
+        let lock = if form.is_transfer { self.lock_replaceable(vm)? } else { self.lock(vm)? };
         let draft = self.new_draft()?;
         let (source, is_copy) = if let Some(name) = snapshot {
             self.read_snapshot(vm, name)?;

@@ -31,7 +31,7 @@ impl Copies {
         connect: impl FnOnce(HeldDisks) -> Result<R, CopyError>,
         watch: Watch<'_>,
     ) -> Result<(), CopyError> {
-        let _lock = self.lock_stopped(vm)?;
+        let _lock = self.lock_replaceable(vm)?;
         let folder = self.volumes().join(FOLDER).join(vm.as_str());
         if !folder.exists() {
             self.begin_with_old_volumes(vm, &folder, watch)?;

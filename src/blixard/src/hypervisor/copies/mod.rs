@@ -65,12 +65,15 @@ pub use upkeep::start_upkeep;
 /// The folder with all snapshots, below the folder with the volumes.
 const SNAPSHOTS: &str = ".snapshots";
 
+/// The file that describes a snapshot.
+const RECORD: &str = "snapshot.json";
+
 /// How long an operation waits for the lock of the volumes.
 const LOCK_MAX: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// How long `qemu-img` may take to convert a disk.
-const CONVERT_MAX: Duration = Duration::from_secs(3_600);
+pub(crate) const CONVERT_MAX: Duration = Duration::from_secs(3_600);
 
 /// How far a copy is, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -164,6 +167,13 @@ impl Copies {
         }
     }
 
+    /// Locks the volumes of a stopped VM, if a copy can take their place.
+    fn lock_replaceable(&self, vm: &VmName) -> Result<VolumeLock, CopyError> {
+        let lock = self.lock_stopped(vm)?;
+        check_no_subfolder(&volumes::folder(self.state.root(), vm))?;
+        Ok(lock)
+    }
+
     fn new_draft(&self) -> Result<Draft, CopyError> {
         Draft::new(&self.volumes()).map_err(CopyError::at(&self.volumes()))
     }
@@ -208,7 +218,7 @@ impl Copies {
         let guest = self.copy_volumes(vm, &copies, watch)?;
         let record = Record { taken_ms, guest, scheduled };
         let text = serde_json::to_vec(&record).map_err(io::Error::from);
-        text.and_then(|text| fs::write(draft.path().join("snapshot.json"), text))
+        text.and_then(|text| fs::write(draft.path().join(RECORD), text))
             .map_err(CopyError::at(draft.path()))?;
         if let Some(folder) = place.parent() {
             create_private_folder(folder).map_err(|reason| failed("cannot keep the snapshot", reason))?;
@@ -280,14 +290,14 @@ impl Copies {
 
     fn read_snapshot(&self, vm: &VmName, name: &VmName) -> Result<Snapshot, CopyError> {
         let folder = self.snapshot_folder(vm, name);
-        let record = match fs::read(folder.join("snapshot.json")) {
+        let record = match fs::read(folder.join(RECORD)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(CopyError::NoSnapshot { vm: vm.clone(), name: name.clone() });
             }
             record => record.map_err(CopyError::at(&folder))?,
         };
         let record: Record = serde_json::from_slice(&record)
-            .map_err(|error| CopyError::at(&folder.join("snapshot.json"))(error.into()))?;
+            .map_err(|error| CopyError::at(&folder.join(RECORD))(error.into()))?;
         let kept = volumes::kept(&folder.join("volumes")).map_err(CopyError::at(&folder))?;
         let Record { taken_ms, guest, .. } = record;
         let bytes = kept.map_or(0, |(bytes, _)| bytes);
@@ -296,7 +306,7 @@ impl Copies {
 
     /// Replaces the volumes of a stopped VM by those of its snapshot.
     pub fn restore(&self, vm: &VmName, snapshot: &VmName, watch: Watch<'_>) -> Result<(), CopyError> {
-        let _lock = self.lock_stopped(vm)?;
+        let _lock = self.lock_replaceable(vm)?;
         self.use_snapshot((vm, snapshot), vm, watch)
     }
 
@@ -307,7 +317,7 @@ impl Copies {
         to: &VmName,
         watch: Watch<'_>,
     ) -> Result<(), CopyError> {
-        let _lock = self.lock_stopped(to)?;
+        let _lock = self.lock_replaceable(to)?;
         self.check_no_volumes(to, "choose another name for the copy")?;
         self.use_snapshot((vm, snapshot), to, watch)
     }
@@ -338,6 +348,7 @@ impl Copies {
 
     fn replace_volumes(&self, draft: Draft, vm: &VmName) -> Result<(), CopyError> {
         let folder = volumes::folder(self.state.root(), vm);
+        // The lock does not keep an operator from adding one during the copy.
         check_no_subfolder(&folder)?;
         draft
             .replace(&folder)
@@ -375,7 +386,7 @@ impl Copies {
         file: impl BufRead,
         watch: Watch<'_>,
     ) -> Result<(), CopyError> {
-        let _lock = self.lock_stopped(vm)?;
+        let _lock = self.lock_replaceable(vm)?;
         if !replace {
             self.check_no_volumes(vm, "to replace them, add --replace")?;
         }
@@ -396,8 +407,8 @@ fn check_no_subfolder(folder: &Path) -> Result<(), CopyError> {
     };
     entries.find(has_content).map_or(Ok(()), |entry| {
         let reason =
-            format!("that would remove the folder {}: move it elsewhere first", entry.path().display());
-        Err(failed("cannot replace the volumes", reason))
+            format!("no copy contains the folder {}: move it elsewhere first", entry.path().display());
+        Err(failed("cannot move or replace the volumes", reason))
     })
 }
 
@@ -405,7 +416,9 @@ fn check_no_subfolder(folder: &Path) -> Result<(), CopyError> {
 fn check_images(folder: &Path) -> Result<(), CopyError> {
     for disk in fs::read_dir(folder).map_err(CopyError::at(folder))? {
         let path = disk.map_err(CopyError::at(folder))?.path();
-        if Image::open(&path).map_err(CopyError::at(&path))?.names_other_files() {
+        // A guest can write any header to a raw disk, and the hypervisor ignores it.
+        let is_raw = path.extension().is_some_and(|extension| extension == volumes::Format::Raw.as_str());
+        if !is_raw && Image::open(&path).map_err(CopyError::at(&path))?.names_other_files() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             return Err(CopyError::Damaged { reason: format!("the disk {name} needs other files") });
         }
@@ -427,7 +440,7 @@ pub(super) fn purge(state_dir: &Path, vm: &VmName) -> Result<(), String> {
 }
 
 /// The names in a folder that are names of VMs or snapshots.
-fn names_in(folder: &Path) -> io::Result<Vec<VmName>> {
+pub(super) fn names_in(folder: &Path) -> io::Result<Vec<VmName>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

@@ -11,7 +11,7 @@ use blixard_node::spec::VmName;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{Copies, CopyError, Record, SNAPSHOTS, names_in, now_ms};
+use super::{Copies, CopyError, RECORD, Record, SNAPSHOTS, names_in, now_ms};
 use crate::hypervisor::disks::volumes_space;
 use crate::hypervisor::volumes::create_private_folder;
 
@@ -141,7 +141,7 @@ impl Scheduler {
     fn taken(&self, vm: &VmName) -> Vec<Taken> {
         let folder = self.folder().join(vm.as_str());
         let taken = |name: VmName| {
-            let record = fs::read(folder.join(name.as_str()).join("snapshot.json")).ok()?;
+            let record = fs::read(folder.join(name.as_str()).join(RECORD)).ok()?;
             let record: Record = serde_json::from_slice(&record).ok()?;
             record.scheduled.then(|| Taken { taken_ms: record.taken_ms, vm: vm.clone(), name })
         };

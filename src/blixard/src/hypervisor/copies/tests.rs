@@ -86,7 +86,7 @@ impl Host {
             let known = Known::new(move || Ok(known.next()));
             let form = Form { place: Place::default(), known, is_transfer: true };
             let mut file = Vec::new();
-            from.copies.export(&name("db"), None, form, &mut file, &mut |_| Ok(())).unwrap();
+            from.copies.export(&name("db"), None, form, &mut file, &mut |_| Ok(()))?;
             file.truncate(len);
             sent = file.len();
             Ok(io::Cursor::new(file))
@@ -273,7 +273,7 @@ impl SmallDisk {
     fn mount() -> Option<(Self, TempDir)> {
         let folder = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(folder.path());
+        mount.args(["-t", "tmpfs", "-o", "size=64m,nr_inodes=1000", "tmpfs"]).arg(folder.path());
         if mount.output().is_ok_and(|done| done.status.success()) {
             return Some((Self(folder.path().into()), folder));
         }
@@ -467,4 +467,74 @@ fn nearly_full_disk_loses_old_scheduled_snapshots_but_not_the_newest() {
         assert_eq!(count(), 2);
     }
     assert!(!host.path(".snapshots/db/old").exists());
+}
+
+#[test]
+fn guest_cannot_make_the_copies_of_a_raw_disk_unusable() {
+    let (from, to) = (Host::new(), Host::new());
+    let content = [volumes::QCOW2_MAGIC, &[1; 100]].concat();
+    fs::write(from.path("db/data.raw"), &content).unwrap();
+    to.import("copy", false, &from.export()).unwrap();
+    to.fetch(&from, usize::MAX).1.unwrap();
+    for disk in ["copy/data.raw", "db/data.raw"] {
+        assert_eq!(fs::read(to.path(disk)).unwrap(), content);
+    }
+}
+
+#[test]
+fn new_disk_is_not_removed_with_those_of_a_broken_live_move() {
+    let host = Host::new();
+    for vm in ["web", "new"] {
+        fs::create_dir(host.path(vm)).unwrap();
+        fs::write(host.path(vm).join(volumes::INCOMPLETE), "").unwrap();
+    }
+    host.copies.attach((&name("db"), "data"), &name("web"), None).unwrap();
+    host.copies.create_disk(&name("new"), "data", Size(1), volumes::Format::Raw).unwrap();
+    for vm in ["web", "new"] {
+        volumes::prepare_folder(&host.path(vm)).unwrap();
+        assert!(host.path(vm).join("data.raw").exists(), "{vm}");
+    }
+}
+
+/// The cluster may not know that the VM runs, if its host is cut off.
+#[test]
+fn volumes_of_a_running_vm_do_not_move() {
+    let (from, to) = (Host::new(), Host::new());
+    from.run("db");
+    assert_eq!(code(to.fetch(&from, usize::MAX).1), "BLX-VOL-002");
+}
+
+#[test]
+fn subfolder_on_either_host_prevents_a_move_before_the_copy() {
+    let (with, without) = (Host::new(), Host::new());
+    fs::create_dir(with.path("db/share")).unwrap();
+    fs::write(with.path("db/share/letter"), "only copy").unwrap();
+    for (from, to) in [(&with, &without), (&without, &with)] {
+        let (sent, refused) = to.fetch(from, usize::MAX);
+        assert!(refused.unwrap_err().to_string().contains("db/share: move it elsewhere"));
+        assert_eq!(sent, 0);
+    }
+}
+
+#[test]
+fn snapshot_is_deleted_on_a_disk_without_room_for_a_folder() {
+    let Some((_disk, folder)) = SmallDisk::mount() else { return };
+    let host = Host::at(folder);
+    host.snapshot("monday").unwrap();
+    let full = (0..).find_map(|number| fs::write(host.path(&number.to_string()), "").err());
+    assert_eq!(full.unwrap().kind(), io::ErrorKind::StorageFull);
+    // On a full ext4, too, the empty file of the lock fits, and a folder does not.
+    fs::remove_file(host.path("0")).unwrap();
+    host.copies.delete_snapshot(&name("db"), &name("monday")).unwrap();
+    assert!(!host.path(".snapshots/db/monday").exists());
+}
+
+#[test]
+fn volumes_that_a_running_vm_has_created_must_not_vanish() {
+    let host = Host::new();
+    host.run("db");
+    upkeep::record_new_volumes(&host.copies);
+    fs::remove_dir_all(host.path("db")).unwrap();
+    let refused = host.copies.state.used_volumes.check(host.folder.path(), &name("db")).unwrap_err();
+    assert!(refused.contains("its volumes are missing"), "{refused}");
 }

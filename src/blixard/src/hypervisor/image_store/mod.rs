@@ -38,6 +38,7 @@ pub use names::{FILE_PREFIX, Name, Names, VERSION_PREFIX};
 pub use receiver::{Block, Held, Receiver};
 pub use reference::{Digest, OciName, Reference, Source};
 
+use super::used_volumes::UsedVolumes;
 use super::volumes::Size;
 
 /// The default limit of a store.
@@ -63,6 +64,7 @@ pub trait Cluster: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub struct Store {
     state_dir: PathBuf,
+    used_volumes: UsedVolumes,
     limit: Size,
     /// The file that extends the built-in catalogue.
     pub catalogue: Option<PathBuf>,
@@ -103,10 +105,11 @@ impl Stored {
 
 impl Store {
     #[must_use]
-    pub fn new(state_dir: &Path, limit: Size, catalogue: Option<PathBuf>) -> Self {
+    pub fn new(data_dir: &Path, state_dir: &Path, limit: Size, catalogue: Option<PathBuf>) -> Self {
         // Disks contain the paths of their images.
         let state_dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.into());
-        Self { state_dir, limit, catalogue, cluster: OnceLock::new(), drafts: Mutex::default() }
+        let used_volumes = UsedVolumes::in_folder(data_dir);
+        Self { state_dir, used_volumes, limit, catalogue, cluster: OnceLock::new(), drafts: Mutex::default() }
     }
 
     /// Connects the store to its cluster. Only the first call counts.

@@ -76,7 +76,7 @@ impl Store {
     }
 
     fn least_used(&self, needed: &BTreeSet<Digest>) -> Result<Option<Stored>> {
-        let bases = self.bases()?;
+        let bases = self.all_bases()?;
         let is_unused = |image: &Stored| {
             image.used.elapsed().is_ok_and(|age| age > GRACE)
                 && !needed.contains(&image.digest)
@@ -92,10 +92,18 @@ impl Store {
         Ok(bases)
     }
 
+    /// The same, but fails if disks are out of sight. Their file system may not be mounted.
+    fn all_bases(&self) -> Result<BTreeMap<Digest, PathBuf>> {
+        let unknown =
+            |reason| ImageError::InUse(format!("cannot remove images, which disks may need. {reason}"));
+        self.used_volumes.check_all(&self.state_dir).map_err(unknown)?;
+        self.bases()
+    }
+
     /// Removes an image, unless it backs a disk.
     pub fn remove(&self, digest: &Digest) -> Result<()> {
         let _lock = self.lock();
-        match self.bases()?.get(digest) {
+        match self.all_bases()?.get(digest) {
             Some(disk) => {
                 Err(ImageError::InUse(format!("the image backs {}: delete that first", disk.display())))
             }

@@ -28,7 +28,6 @@ use super::images::Images;
 use super::network::{check_bridge, check_tap, mac_address};
 use super::pools::Pools;
 use super::run_dir::{Control, Plan};
-use super::volumes::Disk;
 use super::{Config, passt, private_nic, tool, volumes};
 use command::Machine;
 
@@ -236,13 +235,10 @@ impl Backend for Qemu {
             // Both hosts would need it at the same time.
             return Err(format!("the disk {:?} is in a pool: move the VM without --live", disk.volume));
         }
-        // QEMU cannot write to them.
-        let is_missing = |disk: &&Disk| disk.readonly && disk.base.is_none() && !disk.ephemeral;
-        if let Some(disk) = spec.disks.iter().find(is_missing) {
+        // QEMU cannot write to it here, and it may differ from its base.
+        if let Some(disk) = spec.disks.iter().find(|disk| disk.readonly && !disk.ephemeral) {
             let volume = &disk.volume;
-            return Err(format!(
-                "the read-only disk {volume:?} has no base to create it from: move the VM without --live"
-            ));
+            return Err(format!("the read-only disk {volume:?} cannot be sent: move the VM without --live"));
         }
         self.plan_with(vm, true)
     }

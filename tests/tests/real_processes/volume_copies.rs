@@ -1,7 +1,7 @@
 //! Snapshots and exports of volumes, with the commands of an operator.
 
 use std::fs;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -126,4 +126,42 @@ async fn snapshot_of_running_guest_contains_large_disks() {
     let same = Command::new("cmp").arg(home.join("data.raw")).arg(copy.join("data.raw")).status().unwrap();
     assert!(same.success());
     assert!(copy.join("data.raw").metadata().unwrap().blocks() * 512 < 600 << 20, "the holes take no space");
+}
+
+async fn with_volume() -> Cluster {
+    let cluster = Cluster::three().await;
+    run(&cluster, &["volume", "create", "db", "data", "1MiB"]).unwrap();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn increment_does_not_replace_an_export_that_it_needs() {
+    let cluster = with_volume().await;
+    let [full, monday] = ["full", "monday"].map(|name| cluster.folder().join(name).display().to_string());
+    // A new series may reuse the names.
+    for _ in 0..2 {
+        run(&cluster, &["volume", "export", "db", &full]).unwrap();
+        run(&cluster, &["volume", "export", "db", &monday, "--since", &full]).unwrap();
+    }
+    for (file, since) in [(&full, &full), (&monday, &monday), (&full, &monday)] {
+        let refused = run(&cluster, &["volume", "export", "db", file, "--since", since]).unwrap_err();
+        assert!(refused.contains("choose another file"), "{refused}");
+    }
+    run(&cluster, &["volume", "import", "copy", &full, &monday]).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_that_is_not_written_is_an_error() {
+    let cluster = with_volume().await;
+    let device = cluster.folder().join("device");
+    symlink("/dev/null", &device).unwrap();
+    for save in [&["cluster", "backup"][..], &["volume", "export", "db"]] {
+        let mut command = Command::new(blixard());
+        command.env_clear().args(save).args(["-", "--server", cluster.address(2)]);
+        let output = command.stdout(fs::File::create("/dev/full").unwrap()).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("No space left"), "{save:?}: {error}");
+        let refused = run(&cluster, &[save, &[device.to_str().unwrap()]].concat()).unwrap_err();
+        assert!(refused.contains("not a regular file") && device.is_symlink(), "{refused}");
+    }
 }

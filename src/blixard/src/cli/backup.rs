@@ -1,8 +1,5 @@
 //! `blixard cluster backup`
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -12,13 +9,12 @@ use blixard_proto::v1::BackupRequest;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use bytes::Bytes;
 
+use super::backup_file::BackupFile;
 use super::client::Client;
 use super::error::CliError;
 use super::output::Output;
 use super::view::SavedState;
 
-/// Readable for the owner only: the file contains the VM files.
-const FILE_MODE: u32 = 0o600;
 /// The time between two reports of progress.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
@@ -34,14 +30,9 @@ pub(super) async fn run(
     if let Some(warning) = secrets_warning(&saved.state.keyring) {
         output.progress(warning);
     }
-    if path == Path::new("-") {
-        // A closed pipe is no error.
-        let _ = io::stdout().lock().write_all(&file);
-        return Ok(None);
-    }
-    write(path, &file)
-        .map_err(|error| CliError::Usage(format!("cannot write {}: {error}", path.display())))?;
-    Ok(Some(SavedState::new(&saved, Some(path))))
+    let mut target = BackupFile::create(path)?;
+    target.write(&file)?;
+    Ok(target.finish()?.map(|path| SavedState::new(&saved, Some(path))))
 }
 
 /// The leader shares the key for secrets only after it has acknowledged a new recovery key.
@@ -85,26 +76,6 @@ async fn download(client: &mut Client, output: Output) -> Result<Bytes, CliError
             }
         }
     }
-}
-
-/// Writes a file that is complete or not there at all.
-fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".draft");
-    let draft = Path::new(&draft);
-    let _ = fs::remove_file(draft);
-    let written = (|| {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(draft)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(draft, path)?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-    })();
-    if written.is_err() {
-        let _ = fs::remove_file(draft);
-    }
-    written
 }
 
 #[cfg(test)]

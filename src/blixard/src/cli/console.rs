@@ -18,8 +18,8 @@ use tonic::{Response, Status, Streaming};
 use super::args::{Console, Escape};
 use super::client::Client;
 use super::error::CliError;
-use super::logs::print;
 use super::output::Output;
+use super::stdout::print;
 use super::vm::check_name;
 
 /// The size of the buffer for input.

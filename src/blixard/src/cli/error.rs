@@ -87,6 +87,8 @@ pub(super) enum CliError {
     NoRecord { reasons: Vec<String> },
     /// A simulated run of `what-if` has failed.
     NoPrediction { reason: String },
+    /// A result could not be written, for example to a full disk.
+    NotWritten { to: String, reason: String },
     /// The cluster does not show the caller the hypervisor's table of the VM.
     PayloadHidden { name: String },
     /// An error of `apply --dry-run`.
@@ -132,6 +134,7 @@ impl CliError {
             Self::NoLocalNode(_) => "BLX-CLI-016",
             Self::NoRecord { .. } => "BLX-CLI-017",
             Self::NoPrediction { .. } => "BLX-CLI-018",
+            Self::NotWritten { .. } => "BLX-CLI-019",
             Self::PayloadHidden { .. } => "BLX-ACCESS-002",
             Self::NoPlan(error) => error.code(),
             Self::Refused { code, .. } => code,
@@ -160,6 +163,7 @@ impl CliError {
             | Self::Unhealthy { .. }
             | Self::NoLocalNode(_)
             | Self::NoPrediction { .. }
+            | Self::NotWritten { .. }
             | Self::DiskNotOpened { .. }
             | Self::BadAnswer { .. } => Exit::Failed,
             Self::ChangedMeanwhile { .. } | Self::WrongState(_) => Exit::Conflict,
@@ -249,6 +253,9 @@ impl fmt::Display for CliError {
                 reasons.join("; ")
             ),
             Self::NoPrediction { reason } => write!(f, "cannot predict what would happen: {reason}"),
+            Self::NotWritten { to, reason } => {
+                write!(f, "cannot write to {to}: {reason}. Write the result to another place.")
+            }
             Self::NoMatch { selection } => {
                 write!(f, "no VM matches {selection}. Run \"blixard vm list -o wide\" to see all VMs.")
             }

@@ -187,7 +187,7 @@ async fn through_agent(args: &ExecArgs, client: &mut Client) -> Result<u8, CliEr
     let channel = client.call(|channel| async { Ok(Response::new(channel)) }).await?;
     let answer = GuestServiceClient::new(channel).exec(request).await;
     let answer = answer.map_err(|status| error_of("the command may have run", &status))?.into_inner();
-    super::logs::print(&answer.output);
+    super::stdout::print(&answer.output);
     let _ = io::stderr().write_all(&answer.errors);
     Ok(answer.exit_status.try_into().unwrap_or(FAILED))
 }

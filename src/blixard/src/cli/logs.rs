@@ -1,7 +1,5 @@
 //! `blixard vm logs`.
 
-use std::io::{self, Write};
-
 use blixard_proto::v1::LogsRequest;
 use blixard_proto::v1::guest_service_client::GuestServiceClient;
 
@@ -9,6 +7,7 @@ use super::args::Logs;
 use super::client::Client;
 use super::error::CliError;
 use super::output::Output;
+use super::stdout::print;
 use super::vm::check_name;
 
 pub(super) async fn run(args: &Logs, client: &mut Client, output: Output) -> Result<(), CliError> {
@@ -50,10 +49,4 @@ pub(super) async fn run(args: &Logs, client: &mut Client, output: Output) -> Res
         let reason = client.stream_broke(&status)?;
         output.progress(&format!("lost the connection ({reason}); connecting again"));
     }
-}
-
-/// Prints the output of a guest unchanged. Returns false if standard output is closed.
-pub(super) fn print(data: &[u8]) -> bool {
-    let mut out = io::stdout().lock();
-    data.is_empty() || (out.write_all(data).is_ok() && out.flush().is_ok())
 }

@@ -7,6 +7,7 @@ mod accounts;
 mod apply;
 mod args;
 mod backup;
+mod backup_file;
 mod capacity;
 mod client;
 mod cluster;
@@ -54,6 +55,7 @@ mod source;
 mod ssh_tunnel;
 mod state_folder;
 mod status;
+mod stdout;
 mod top;
 mod update;
 mod view;
@@ -171,7 +173,14 @@ pub fn run() -> ExitCode {
         }
         error.exit()
     });
-    match cli.command {
+    let exit = run_command(cli.command);
+    let Some(error) = stdout::error() else { return exit };
+    Output::new(output::Format::Table, 0).fail(error, None);
+    error.exit().into()
+}
+
+fn run_command(command: Command) -> ExitCode {
+    match command {
         Command::Node(args) => node::run(*args),
         Command::Exec(exec::Alone { own, client })
         | Command::Vm(args::VmArgs { command: args::VmCommand::Exec(own), client }) => {

@@ -61,9 +61,11 @@ pub(super) async fn run(
         done.sent.div_ceil(1 << 20)
     ));
     client.restart_timeout();
-    // If somebody has started it meanwhile, the old volumes are newer than the copy.
+    // If somebody has started it meanwhile, the old volumes are newer than the copy. A live move that has
+    // ended meanwhile changes their host, but not the generation.
     let changed = || CliError::ChangedMeanwhile { name: name.clone(), how: "was started or changed" };
-    if client.get(&name, false).await?.generation != stopped.generation {
+    let now = client.get(&name, false).await?;
+    if (now.generation, now.volumes_on) != (stopped.generation, Some(from)) {
         return Err(changed());
     }
     // Older clusters cannot check it again.

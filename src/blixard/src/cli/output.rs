@@ -14,6 +14,7 @@ use serde::Serialize;
 use similar::{ChangeTag, TextDiff};
 
 use super::error::{CliError, ErrorView};
+use super::stdout;
 use super::view::{Change, Cluster, Delta, Event, Events, Leaderless, Member, PortList, SavedState, Update};
 use documents::{json, yaml};
 use escapes::harmless;
@@ -85,7 +86,7 @@ impl Output {
 
     /// Prints a text as it is. Returns false if nobody reads it.
     pub(super) fn print(self, text: &str) -> bool {
-        io::stdout().lock().write_all(text.as_bytes()).is_ok()
+        stdout::print(text.as_bytes())
     }
 
     /// Whether results are printed as tables, which omit some fields.
@@ -95,7 +96,7 @@ impl Output {
 
     /// Prints a result. A closed pipe is no error.
     pub(super) fn show(self, result: &impl Show) {
-        let _ = io::stdout().lock().write_all(self.render(result).as_bytes());
+        self.print(&self.render(result));
     }
 
     /// Prints the results of a command for several VMs: a single one as itself, several as a list.
@@ -109,12 +110,11 @@ impl Output {
             (Format::Toml, _) => documents::toml(&results),
             (Format::Name, _) => documents::names(&results),
         };
-        let _ = io::stdout().lock().write_all(text.as_bytes());
+        self.print(&text);
     }
 
     /// Prints a part of an endless list: an object per line in JSON, a document per result in YAML.
     pub(super) fn show_more<T: Show>(self, results: &[T]) {
-        let mut out = io::stdout().lock();
         for result in results {
             let text = match self.format {
                 Format::Table | Format::Wide | Format::Name => self.render(result),
@@ -122,9 +122,8 @@ impl Output {
                 Format::Json => serde_json::to_string(result).unwrap_or_default() + "\n",
                 Format::Yaml => format!("---\n{}", yaml(result)),
             };
-            let _ = out.write_all(text.as_bytes());
+            self.print(&text);
         }
-        let _ = out.flush();
     }
 
     fn render(self, result: &impl Show) -> String {

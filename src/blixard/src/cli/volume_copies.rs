@@ -195,7 +195,7 @@ pub(super) async fn run(
         VolumeCommand::Detach { vm, disk, to, place } => {
             let to = to.clone().unwrap_or_else(|| format!("{vm}-{disk}"));
             let (from, disk, rename) = (checked(vm)?, disk.clone(), String::new());
-            if client.get(&to, false).await.is_ok() {
+            if client.find(&checked(&to)?).await?.is_some() {
                 let fix = format!(
                     "there is a VM \"{to}\": name the disk with --to, or use \"blixard volume attach\""
                 );
@@ -384,7 +384,7 @@ pub(super) async fn use_volumes(
         sleep(LIST_EVERY).await;
         volumes = list(client, Some(vm), false).await?;
     }
-    let has_others = client.get(vm, false).await.is_ok_and(|vm| vm.volumes_on != Some(host));
+    let has_others = client.find(vm).await?.is_some_and(|vm| vm.volumes_on != Some(host));
     if has_others {
         volumes = choose(client, vm, host, generation).await?;
     }

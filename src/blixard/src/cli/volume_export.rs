@@ -1,9 +1,7 @@
 //! `blixard volume export`
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::thread;
 
 use blixard_node::ids::NodeId;
@@ -13,14 +11,12 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::backup_file::BackupFile;
 use super::client::Client;
 use super::error::CliError;
 use super::output::{Output, Show};
 use super::volume_copies::{Reports, lost, unusable};
 use crate::hypervisor::copies::archive::{Checksum, ExportFile, Place};
-
-/// Readable for the owner only: the file contains everything that the guest has stored.
-const FILE_MODE: u32 = 0o600;
 
 /// The length of the queue with hashes.
 const HASHES_MAX: usize = 2;
@@ -53,14 +49,12 @@ pub(super) async fn run(
     path: &Path,
 ) -> Result<(), CliError> {
     let since = since.map(Since::open).transpose()?;
-    let failed = |error: io::Error| CliError::Usage(format!("cannot write {}: {error}", path.display()));
-    if path == Path::new("-") {
-        return download(client, output, request, since, &mut io::stdout(), failed).await.map(drop);
+    since.as_ref().map_or(Ok(()), |since| since.check_target(path))?;
+    let mut file = BackupFile::create(path)?;
+    let bytes = download(client, output, request, since, &mut file).await?;
+    if let Some(path) = file.finish()? {
+        output.show(&Exported { vm: request.vm.clone(), file: path.display().to_string(), bytes });
     }
-    let mut file = NewFile::create(path).map_err(failed)?;
-    let bytes = download(client, output, request, since, &mut file.file, failed).await?;
-    file.finish().map_err(failed)?;
-    output.show(&Exported { vm: request.vm.clone(), file: path.display().to_string(), bytes });
     Ok(())
 }
 
@@ -70,8 +64,7 @@ async fn download(
     output: Output,
     request: &ExportRequest,
     since: Option<Since<'_>>,
-    file: &mut impl Write,
-    failed: impl Fn(io::Error) -> CliError,
+    file: &mut BackupFile<'_>,
 ) -> Result<u64, CliError> {
     let send = |channel| {
         let since = since.as_ref().map(|since| since.send(request.clone()));
@@ -89,7 +82,7 @@ async fn download(
         match stream.message().await {
             Ok(Some(chunk)) => {
                 checksum.update(&chunk.data);
-                file.write_all(&chunk.data).map_err(&failed)?;
+                file.write(&chunk.data)?;
                 bytes += chunk.data.len() as u64;
                 chunk.progress.iter().for_each(|progress| reports.note(progress));
             }
@@ -116,6 +109,18 @@ impl<'a> Since<'a> {
         file.map(|file| Self { path, next: file.next }).map_err(|error| unusable(path, &error))
     }
 
+    /// Fails if the increment would replace an export that comes before it in a series.
+    fn check_target(&self, path: &Path) -> Result<(), CliError> {
+        if path.is_file() && ExportFile::open(path).is_ok_and(|old| old.next.increment <= self.next.increment)
+        {
+            return Err(CliError::Usage(format!(
+                "{} is an export that the new increment may need: choose another file",
+                path.display()
+            )));
+        }
+        Ok(())
+    }
+
     /// Reads the hashes in the file, in a thread of its own.
     fn send(&self, export: ExportRequest) -> io::Result<mpsc::Receiver<ExportChangesInput>> {
         let file = ExportFile::open(self.path).map_err(io::Error::other)?;
@@ -131,35 +136,5 @@ impl<'a> Since<'a> {
                 .and_then(|()| file.read_known(|blocks| send(blocks.into())));
         });
         Ok(receiver)
-    }
-}
-
-/// A file that gets its name when it is complete. Removed if it is dropped before that.
-struct NewFile<'a> {
-    path: &'a Path,
-    draft: PathBuf,
-    file: File,
-}
-
-impl<'a> NewFile<'a> {
-    fn create(path: &'a Path) -> io::Result<Self> {
-        let mut draft = path.as_os_str().to_owned();
-        draft.push(".draft");
-        let _ = fs::remove_file(&draft);
-        let file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&draft)?;
-        Ok(Self { path, draft: draft.into(), file })
-    }
-
-    fn finish(self) -> io::Result<()> {
-        self.file.sync_all()?;
-        fs::rename(&self.draft, self.path)?;
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for NewFile<'_> {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.draft);
     }
 }

@@ -160,3 +160,13 @@ fn edit_updates_the_vm_and_keeps_only_a_refused_draft() {
         assert_eq!(state.vms["web"].spec.as_ref().unwrap().resources.unwrap().memory_mib, 1_024);
     });
 }
+
+#[test]
+fn result_that_meets_a_full_disk_is_an_error_but_a_closed_pipe_is_not() {
+    let cli = TestCli::new();
+    let list = |out: std::process::Stdio| cli.command("vm list -o json").stdout(out).output().unwrap();
+    let full = super::printed(&list(std::fs::File::create("/dev/full").unwrap().into()));
+    assert!(full.contains("No space left") && full.ends_with("exit: 1\n"), "{full}");
+    let (_, closed) = std::io::pipe().unwrap();
+    assert_eq!(super::printed(&list(closed.into())), "exit: 0\n");
+}

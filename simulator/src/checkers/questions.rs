@@ -50,7 +50,7 @@ pub(super) fn about_plans(state: &State, like: &Vm, rng: &mut Rng) -> Result<(),
     let problem = first(&[
         (!is_listed || state.has_unplaced() == waiting.is_empty(), "has a wrong list of waiting VMs"),
         (
-            !plans::placements(state).iter().take(count).eq(&state.place_unplaced(count)),
+            !plans::placements(state).iter().take(count).eq(&state.place_unplaced(count, &mut 0)),
             "would assign waiting VMs wrongly",
         ),
         (!vms().all(|vm| places(state, vm)), "would choose a wrong host, or give a wrong reason"),

@@ -1,6 +1,5 @@
 //! Groups of VMs: those with the same labels. The scheduler can spread them, or keep them apart.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::scheduler::Reservations;
@@ -25,8 +24,10 @@ impl Groups {
         let Some(hosts) = self.0.get_mut(&spec.scheduling.labels) else { return };
         if let Some(count) = hosts.get_mut(&node) {
             *count -= 1;
+            if *count == 0 {
+                hosts.remove(&node);
+            }
         }
-        hosts.retain(|_, count| *count > 0);
         if hosts.is_empty() {
             self.0.remove(&spec.scheduling.labels);
         }
@@ -35,29 +36,29 @@ impl Groups {
 
 /// Where the other VMs of a group are, as far as the wishes of one of them need it.
 #[derive(Debug, Default)]
-pub(super) struct Neighbours {
+pub(super) struct Neighbours<'a> {
     /// The number of VMs for each value of the label `spread`.
-    spread: BTreeMap<String, u64>,
+    spread: BTreeMap<Value<'a>, u64>,
     /// The taken values of the label `anti_affinity`.
-    taken: BTreeSet<String>,
+    taken: BTreeSet<Value<'a>>,
 }
 
-impl Neighbours {
+impl Neighbours<'_> {
     /// The number of VMs of the group that share the host's value of the label `spread`. Hosts without the
     /// label come last.
     pub(super) fn near(&self, vm: &Vm, node: NodeId, host: &Host) -> u64 {
         let value = value_of(&vm.spec.scheduling.spread, node, host);
-        value.map_or(u64::MAX, |value| self.spread.get(&*value).copied().unwrap_or(0))
+        value.map_or(u64::MAX, |value| self.spread.get(&value).copied().unwrap_or(0))
     }
 
     /// Whether the host's value of the label `anti_affinity` is taken.
-    pub(super) fn is_taken(&self, value: &str) -> bool {
+    pub(super) fn is_taken(&self, value: &Value<'_>) -> bool {
         self.taken.contains(value)
     }
 }
 
 impl State {
-    pub(super) fn neighbours(&self, vm: &Vm, reserved: &Reservations) -> Neighbours {
+    pub(super) fn neighbours(&self, vm: &Vm, reserved: &Reservations) -> Neighbours<'_> {
         let Scheduling { labels, spread, anti_affinity, .. } = &vm.spec.scheduling;
         let mut neighbours = Neighbours::default();
         if spread.is_empty() && anti_affinity.is_empty() {
@@ -76,19 +77,25 @@ impl State {
         for (node, count) in others.chain(reserved.of_group(labels)).filter(|(_, count)| *count > 0) {
             let Some(host) = self.hosts.get(&node) else { continue };
             if let Some(value) = value_of(spread, node, host) {
-                *neighbours.spread.entry(value.into_owned()).or_default() += count;
+                *neighbours.spread.entry(value).or_default() += count;
             }
-            neighbours.taken.extend(value_of(anti_affinity, node, host).map(Cow::into_owned));
+            neighbours.taken.extend(value_of(anti_affinity, node, host));
         }
         neighbours
     }
 }
 
-/// The host's value of a label, or its ID for [`Scheduling::HOST`].
-pub(super) fn value_of<'a>(label: &str, node: NodeId, host: &'a Host) -> Option<Cow<'a, str>> {
+/// A host's value of a label, or its ID for [`Scheduling::HOST`].
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Value<'a> {
+    Host(NodeId),
+    Label(&'a str),
+}
+
+pub(super) fn value_of<'a>(label: &str, node: NodeId, host: &'a Host) -> Option<Value<'a>> {
     match label {
         "" => None,
-        Scheduling::HOST => Some(node.0.to_string().into()),
-        label => host.spec.labels.get(label).map(|value| value.as_str().into()),
+        Scheduling::HOST => Some(Value::Host(node)),
+        label => host.spec.labels.get(label).map(|value| Value::Label(value)),
     }
 }

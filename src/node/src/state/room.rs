@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::apply::Apply;
+use super::scheduler::{Reservations, Search};
 use super::{Host, State, Vm};
 use crate::command::VmPlacement;
 use crate::ids::NodeId;
@@ -28,8 +29,9 @@ impl State {
         if !has_lower || self.awaits_hosts() || must_wait() {
             return Vec::new();
         }
+        let search = self.search(vm, &Reservations::new());
         let on = |(node, host): (&NodeId, &Host)| {
-            let vms = self.in_the_way_on(*node, host, vm)?;
+            let vms = self.in_the_way_on(*node, host, vm, &search)?;
             let highest = vms.iter().map(|vm| vm.spec.scheduling.priority).max();
             Some(((highest, vms.len(), *node), vms))
         };
@@ -42,8 +44,8 @@ impl State {
     }
 
     /// The fewest VMs of a host that have to go, those with the lowest priorities first.
-    fn in_the_way_on(&self, node: NodeId, host: &Host, vm: &Vm) -> Option<Vec<&Vm>> {
-        if !host.spec.capacity.holds(vm.spec.resources) || !self.could_have_room(vm, node, host) {
+    fn in_the_way_on(&self, node: NodeId, host: &Host, vm: &Vm, search: &Search<'_>) -> Option<Vec<&Vm>> {
+        if !host.spec.capacity.holds(vm.spec.resources) || !self.could_have_room(search, node, host) {
             return None;
         }
         let may_stop = |other: &&Vm| {
@@ -62,7 +64,7 @@ impl State {
             .sort_by_key(|other| (Reverse(other.spec.scheduling.priority), other.spec.resources.memory_mib));
         let mut without = host.clone();
         others.iter().for_each(|other| without.release(other));
-        let fits = |host: &Host| self.fits_on(vm, node, host);
+        let fits = |host: &Host| self.fits_on(search, node, host);
         if !fits(&without) {
             return None;
         }

@@ -12,7 +12,13 @@ use crate::command::VmPlacement;
 use crate::error::RequestError;
 use crate::ids::NodeId;
 use crate::level::Level;
-use crate::spec::{HostPort, Labels, Resources, VmName, VmSpec, Wanted};
+use crate::spec::{HostPort, Labels, Resources, Scheduling, VmName, VmSpec, Wanted};
+
+/// The limit of work for each half of [`State::place_unplaced`], in comparisons of two specs. The leader grants
+/// no lease meanwhile, and this takes about 10 ms.
+const WORK_MAX: usize = 500_000;
+/// The work to look at one VM or host.
+const LOOK_WORK: usize = 16;
 
 /// The needs of earlier placements of the same command. The state does not contain them yet.
 #[derive(Debug, Default)]
@@ -31,8 +37,8 @@ pub(super) struct Reservation {
     pub(super) vms: u64,
     ports: BTreeSet<HostPort>,
     bytes: u64,
-    /// The labels of the VMs that have some.
-    groups: Vec<Labels>,
+    /// The number of VMs of each group.
+    groups: BTreeMap<Labels, u64>,
 }
 
 /// The reasons of up to [`RequestError::HOSTS_MAX`] hosts that cannot take a VM.
@@ -43,7 +49,7 @@ static NO_RESERVATION: Reservation = Reservation {
     vms: 0,
     ports: BTreeSet::new(),
     bytes: 0,
-    groups: Vec::new(),
+    groups: BTreeMap::new(),
 };
 
 impl Reservations {
@@ -64,25 +70,25 @@ impl Reservations {
         reservation.bytes += vm.host_bytes();
         reservation.vms += 1;
         let labels = &vm.spec.scheduling.labels;
-        reservation.groups.extend((!labels.is_empty()).then(|| labels.clone()));
+        if !labels.is_empty() {
+            *reservation.groups.entry(labels.clone()).or_default() += 1;
+        }
         self.ranking.insert(Rank::of(node, host, reservation));
     }
 
     /// The number of VMs with these labels, by host.
     pub(super) fn of_group(&self, labels: &Labels) -> impl Iterator<Item = (NodeId, u64)> {
-        let count =
-            move |host: &Reservation| host.groups.iter().filter(|other| *other == labels).count() as u64;
-        self.hosts.iter().map(move |(node, host)| (*node, count(host)))
+        self.hosts.iter().filter_map(move |(node, host)| Some((*node, *host.groups.get(labels)?)))
     }
 }
 
 /// Everything that the scheduler has to know about a VM to check a host.
-struct Search<'a> {
+pub(super) struct Search<'a> {
     vm: &'a Vm,
     /// The label of a host that can run it.
     backend: String,
     volumes: VolumePlace,
-    neighbours: Neighbours,
+    neighbours: Neighbours<'a>,
     /// Whether ports and other VMs of the group do not matter.
     only_room: bool,
 }
@@ -189,27 +195,69 @@ impl State {
 
     /// Chooses hosts for the VMs that need one, at most `count_max` at a time. Those with the highest
     /// priority come first.
+    ///
+    /// If many different VMs find no host, a call tries only the first ones and those from `cursor` on. It
+    /// moves the cursor to the next VM in the queue, or to 0 after the last one.
     #[must_use]
-    pub fn place_unplaced(&self, count_max: usize) -> Vec<VmPlacement> {
+    pub fn place_unplaced(&self, count_max: usize, cursor: &mut usize) -> Vec<VmPlacement> {
         let mut reserved = Reservations::new();
         let mut placements = Vec::new();
         // Many VMs of the same kind can wait at the same time.
-        let mut hopeless: Vec<&VmSpec> = Vec::new();
-        for vm in self.unplaced() {
-            if placements.len() >= count_max {
-                break;
+        let (mut hopeless, mut blocked): (Vec<&VmSpec>, Vec<&VmSpec>) = Default::default();
+        let mut work = 0;
+        for (at, (_, name)) in self.unplaced.iter().enumerate() {
+            if work >= WORK_MAX && at < *cursor {
+                continue;
             }
-            if hopeless.iter().any(|spec| needs_no_less(&vm.spec, spec)) {
+            if placements.len() >= count_max {
+                return placements;
+            }
+            if work >= 2 * WORK_MAX && at > *cursor {
+                // The placed VMs will leave the queue.
+                *cursor = at - placements.len();
+                return placements;
+            }
+            let Some(vm) = self.vm(name) else { continue };
+            work += LOOK_WORK + hopeless.len() + blocked.len();
+            if hopeless.iter().any(|spec| needs_no_less(&vm.spec, spec))
+                || blocked.iter().any(|spec| self.is_blocked_like(vm, spec))
+            {
                 continue;
             }
             if let Some(to) = self.best_host(vm, &reserved) {
                 self.reserve(vm, to, &mut reserved);
                 placements.push(VmPlacement { name: vm.name.clone(), vm: vm.id, epoch: vm.epoch, to });
-            } else if self.lacks_room(vm, &reserved) {
+                continue;
+            }
+            let (volumes, wishes) = (self.volume_place(vm), &vm.spec.scheduling);
+            let has_wishes = !wishes.spread.is_empty() || !wishes.anti_affinity.is_empty();
+            if has_wishes || !matches!(volumes, VolumePlace::On(_)) {
+                work += LOOK_WORK * self.hosts.len();
+            }
+            if self.lacks_room(vm, &reserved) {
                 hopeless.push(&vm.spec);
+            } else if matches!(volumes, VolumePlace::Anywhere) {
+                blocked.push(&vm.spec);
             }
         }
+        *cursor = 0;
         placements
+    }
+
+    /// Whether the ports and neighbours that keep `other` from a host keep `vm` from it, too.
+    fn is_blocked_like(&self, vm: &Vm, other: &VmSpec) -> bool {
+        let (own, theirs) = (&vm.spec.scheduling, &other.scheduling);
+        // A VM is not its own neighbour, so its old place may be free for it alone.
+        let is_gone = |(node, _): &(NodeId, _)| {
+            own.anti_affinity == Scheduling::HOST && self.hosts.get(node).is_none_or(|host| host.lost)
+        };
+        let has_same_neighbours = || {
+            (&own.anti_affinity, &own.labels) == (&theirs.anti_affinity, &theirs.labels)
+                && vm.assigned.iter().chain(&vm.receiver).all(is_gone)
+        };
+        vm.spec.ports == other.ports
+            && (theirs.anti_affinity.is_empty() || has_same_neighbours())
+            && needs_no_less(&vm.spec, other)
     }
 
     /// Whether no host has room for a VM, apart from its ports and the other VMs of its group.
@@ -239,15 +287,17 @@ impl State {
     }
 
     /// Whether a host lacks nothing that other VMs could leave to this one.
-    pub(super) fn could_have_room(&self, vm: &Vm, node: NodeId, host: &Host) -> bool {
-        let search = self.search(vm, &Reservations::new());
-        let lack = self.lack(&search, node, host, &NO_RESERVATION);
-        !matches!(lack, Some(Lack::Word(_) | Lack::Volumes(_) | Lack::Label(..) | Lack::AnyValue(_)))
+    pub(super) fn could_have_room(&self, search: &Search<'_>, node: NodeId, host: &Host) -> bool {
+        let lack = self.lack(search, node, host, &NO_RESERVATION);
+        matches!(
+            lack,
+            None | Some(Lack::Port(..) | Lack::Vcpus { .. } | Lack::Memory { .. } | Lack::Bytes { .. })
+        )
     }
 
     /// Whether a VM would fit on a host if that had the VMs of `host`.
-    pub(super) fn fits_on(&self, vm: &Vm, node: NodeId, host: &Host) -> bool {
-        self.lack(&self.search(vm, &Reservations::new()), node, host, &NO_RESERVATION).is_none()
+    pub(super) fn fits_on(&self, search: &Search<'_>, node: NodeId, host: &Host) -> bool {
+        self.lack(search, node, host, &NO_RESERVATION).is_none()
     }
 
     fn can_take(&self, search: &Search<'_>, node: NodeId, reserved: &Reservations) -> bool {
@@ -255,7 +305,7 @@ impl State {
         host.is_some_and(|host| self.lack(search, node, host, reserved.on(node)).is_none())
     }
 
-    fn search<'a>(&self, vm: &'a Vm, reserved: &Reservations) -> Search<'a> {
+    pub(super) fn search<'a>(&'a self, vm: &'a Vm, reserved: &Reservations) -> Search<'a> {
         Search {
             vm,
             backend: backend_label(&vm.spec.hypervisor),
@@ -265,7 +315,7 @@ impl State {
         }
     }
 
-    fn search_live<'a>(&self, vm: &'a Vm) -> Search<'a> {
+    fn search_live<'a>(&'a self, vm: &'a Vm) -> Search<'a> {
         Search { volumes: VolumePlace::Anywhere, ..self.search(vm, &Reservations::new()) }
     }
 

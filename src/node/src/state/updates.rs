@@ -113,7 +113,8 @@ impl State {
         host.making_room.clear();
         host.release(vm);
         next.spec = spec.into();
-        self.fits_on(&next, *node, &host) || self.place(&next, &Reservations::new()).is_ok()
+        let none = Reservations::new();
+        self.fits_on(&self.search(&next, &none), *node, &host) || self.place(&next, &none).is_ok()
     }
 
     /// Checks whether the VM's host can run it with `spec`.

@@ -30,6 +30,7 @@ mod lease_times;
 mod levels;
 mod limits;
 mod live_moves;
+mod long_queues;
 mod lost_leadership;
 mod moves;
 mod open;

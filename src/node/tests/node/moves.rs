@@ -35,7 +35,7 @@ fn vm_leaves_its_host_only_when_that_has_confirmed_the_stop() {
     assert!(!state.has_unplaced());
     state.report_phase(1, "web", Phase::Stopped);
     assert_eq!((state.vm("web").assigned, state.vm("web").wanted), (None, Wanted::Running));
-    assert_eq!(state.place_unplaced(9)[0].to, NodeId(3), "although n2 comes first");
+    assert_eq!(state.place_unplaced(9, &mut 0)[0].to, NodeId(3), "although n2 comes first");
     state.assign(state.placement("web", 3));
     assert_eq!(state.vm("web").moves_to, None);
     assert_eq!(state.assignments(NodeId(3))[0].wanted, Wanted::Running);
@@ -47,7 +47,7 @@ fn vm_starts_on_another_host_if_its_new_one_is_lost_meanwhile() {
     generation_of(move_to(&mut state, 3)).unwrap();
     state.mark_lost(3);
     state.report_phase(1, "web", Phase::Stopped);
-    assert!([NodeId(1), NodeId(2)].contains(&state.place_unplaced(9)[0].to));
+    assert!([NodeId(1), NodeId(2)].contains(&state.place_unplaced(9, &mut 0)[0].to));
 }
 
 #[test]
@@ -79,9 +79,9 @@ fn vm_restarts_on_its_host_or_waits_until_that_takes_vms() {
     assert_eq!(state.status("web"), (Phase::Stopping, "restarting"));
     state.report_phase(1, "web", Phase::Stopped);
     assert_eq!(state.status("web").0, Phase::Pending);
-    assert_eq!(state.place_unplaced(9)[0].to, NodeId(1), "although n2 has fewer VMs");
+    assert_eq!(state.place_unplaced(9, &mut 0)[0].to, NodeId(1), "although n2 has fewer VMs");
     state.write(cordon(1, "")).unwrap();
-    assert_eq!(state.place_unplaced(9)[0].to, NodeId(2));
+    assert_eq!(state.place_unplaced(9, &mut 0)[0].to, NodeId(2));
 }
 
 #[test]

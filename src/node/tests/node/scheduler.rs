@@ -132,7 +132,11 @@ fn with_unplaced_vms() -> TestState {
 }
 
 fn place_unplaced(state: &State, max: usize) -> Vec<(String, u64)> {
-    state.place_unplaced(max).into_iter().map(|placed| (placed.name.to_string(), placed.to.0)).collect()
+    state
+        .place_unplaced(max, &mut 0)
+        .into_iter()
+        .map(|placed| (placed.name.to_string(), placed.to.0))
+        .collect()
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn important(priority: i64, vcpus: u32) -> VmSpec {
 }
 
 /// A VM of the group `app = web` with the wishes `spread` and `anti_affinity`.
-fn web(spread: &str, anti_affinity: &str) -> VmSpec {
+pub(crate) fn web(spread: &str, anti_affinity: &str) -> VmSpec {
     let labels = Labels::from([("app".into(), "web".into())]);
     let (spread, anti_affinity) = (spread.into(), anti_affinity.into());
     VmSpec {
@@ -23,7 +23,7 @@ fn web(spread: &str, anti_affinity: &str) -> VmSpec {
 }
 
 /// Hosts with 4 vCPUs each, at the newest feature level.
-fn cluster(hosts: u64) -> TestState {
+pub(crate) fn cluster(hosts: u64) -> TestState {
     let mut state = TestState::new(0);
     for node in 1..=hosts {
         let mut spec = host().announcing(Level::NEWEST);
@@ -39,18 +39,18 @@ fn cluster(hosts: u64) -> TestState {
 }
 
 /// Starts a VM that no host can take.
-fn start_in_vain(state: &mut TestState, vm: &str, spec: VmSpec) {
+pub(crate) fn start_in_vain(state: &mut TestState, vm: &str, spec: VmSpec) {
     state.create(vm, spec);
     let started = state.write_with_placement(start(vm), Placement::NoHost(Vec::new()));
     assert_eq!(generation_of(started), Ok(Generation(2)));
 }
 
 fn placed(state: &TestState) -> Vec<(String, u64)> {
-    state.place_unplaced(9).into_iter().map(|placed| (placed.name.to_string(), placed.to.0)).collect()
+    state.place_unplaced(9, &mut 0).into_iter().map(|placed| (placed.name.to_string(), placed.to.0)).collect()
 }
 
 fn place_all(state: &mut TestState) {
-    let placements = state.place_unplaced(9);
+    let placements = state.place_unplaced(9, &mut 0);
     state.apply(Action::Assign { placements });
 }
 

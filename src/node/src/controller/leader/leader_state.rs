@@ -45,6 +45,8 @@ pub(crate) struct LeaderState {
     pub(crate) replicas: Replicas,
     /// The number of nonces so far. A log index is not unique, because a proposal may be dropped.
     pub(crate) nonces: u64,
+    /// The place in the queue of waiting VMs at which the search for hosts continues.
+    pub(crate) queue_cursor: usize,
 }
 
 /// A command in the log, and what happens when it is applied.
@@ -111,7 +113,7 @@ checkpointed! {
     message!(LeaderState {
         1 term, 2 leases, 3 reads, 4 proposals, 5 pending_tasks, 6 retries, 7 hosts_to_wake,
         8 maintenance_due, 9 secrets_wait, 10 maintain_at, 11 survey, 12 make_room_at, 13 room_tries,
-        14 stops, 15 replicas, 16 nonces
+        14 stops, 15 replicas, 16 nonces, 17 queue_cursor
     });
     message!(Proposal { 1 index, 2 purpose });
     one_of!(Purpose { 1 Client(write), 2 Task(task) });
@@ -162,6 +164,7 @@ impl LeaderState {
             stops: None,
             replicas: Replicas::default(),
             nonces: 0,
+            queue_cursor: 0,
         }
     }
 

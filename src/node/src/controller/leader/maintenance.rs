@@ -26,6 +26,8 @@ use crate::time::Duration;
 /// It is a prime number, so that it is no multiple of the election timeout. No voter counts as reachable right
 /// after a quorum check. A leader that always looked then would never change the voters.
 const MAINTAIN_EVERY: Duration = Duration::from_millis(431);
+/// The pause between the parts of a long search for hosts.
+const SEARCH_PAUSE: Duration = Duration::from_millis(53);
 /// The most VMs that one command assigns.
 const PLACEMENTS_MAX: usize = 64;
 /// The interval at which the leader looks for VMs that are in the way of one that waits.
@@ -79,10 +81,16 @@ impl Leader<'_> {
         if self.leader_state.pending_tasks.contains(&Task::AssignVms) {
             return;
         }
-        let placements = self.state.place_unplaced(PLACEMENTS_MAX);
+        let mut is_partial = self.leader_state.queue_cursor > 0;
+        let placements = self.state.place_unplaced(PLACEMENTS_MAX, &mut self.leader_state.queue_cursor);
+        if self.leader_state.queue_cursor > 0 {
+            is_partial = true;
+            self.leader_state.maintain_at = ctx.now.boot + SEARCH_PAUSE;
+        }
         if placements.is_empty() {
             ctx.hit(Probe::Unplaceable);
-            return self.make_room(ctx);
+            // Room for a VM that a search skips would go back to the VMs that have left it.
+            return self.make_room(if is_partial { FIRST_IN_LINE } else { usize::MAX }, ctx);
         }
         let had_host = |placement: &VmPlacement| {
             self.state.vms.get(&placement.name).is_some_and(|vm| vm.assigned.is_some())
@@ -93,7 +101,7 @@ impl Leader<'_> {
 
     /// Stops VMs in favour of one that waits with a higher priority. That needs a look at all VMs, so the
     /// leader does it for one of the first waiting VMs and one of the others at a time, in turn.
-    fn make_room(&mut self, ctx: &mut Context<'_>) {
+    fn make_room(&mut self, waiting_max: usize, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
         // VMs must not stop on a host that is about to be marked lost.
         let has_loss = self.leader_state.pending_tasks.iter().any(|task| matches!(task, Task::MarkLost(_)));
@@ -101,7 +109,7 @@ impl Leader<'_> {
             return;
         }
         self.leader_state.make_room_at = now + MAKE_ROOM_EVERY;
-        let waiting: Vec<&Vm> = self.state.unplaced().collect();
+        let waiting: Vec<&Vm> = self.state.unplaced().take(waiting_max).collect();
         let (first, others) = waiting.split_at(waiting.len().min(FIRST_IN_LINE));
         let tries = self.leader_state.room_tries;
         self.leader_state.room_tries += 1;

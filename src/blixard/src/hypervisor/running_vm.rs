@@ -63,7 +63,7 @@ pub(super) struct RunningVm {
     /// signal is ever sent to it.
     peer: Option<Pid>,
     outbox: VecDeque<Request>,
-    /// Latest deadline that the supervisor is known to have.
+    /// Latest deadline that the supervisor has reported, or that was sent to it.
     deadline: u64,
     /// When this daemon kills the processes itself, because the supervisor missed the deadline.
     kill_at: u64,
@@ -240,6 +240,7 @@ impl RunningVm {
             }
             // An extension counts only once it is sent.
             if let Request::Extend { deadline } = *request {
+                self.deadline = self.deadline.max(deadline);
                 self.kill_at = self.kill_at.max(self.after_supervisor_kill(deadline));
             }
             self.outbox.pop_front();

@@ -216,3 +216,16 @@ fn supervisor_with_wrong_identity_is_refused() {
         host.expect_exit(Exit::Crashed, "");
     }
 }
+
+#[test]
+fn watchdog_is_fed_after_the_first_deadline_of_an_extended_vm() {
+    let mut host = Host::with(Watched::default(), tempfile::tempdir().unwrap());
+    let vm = crate::host::spec("process", "command = ['sleep', '60']".to_owned());
+    assert_eq!(host.start_for(RUN, &vm, Duration::from_secs(3)), Ok(Done::Started));
+    let (deadline, kill_grace) = (Time(boot_time() + 60 * SECOND), Settings::KILL_GRACE);
+    host.submit(HypervisorRequest::Extend { runs: vec![RUN], deadline, kill_grace });
+    std::thread::sleep(StdDuration::from_secs(6));
+    host.kind.0.node_loop_ran(boot_time());
+    assert_eq!(host.kind.0.problem(boot_time()), None);
+    assert_eq!(host.call(KILL), Ok(Done::Stopped));
+}

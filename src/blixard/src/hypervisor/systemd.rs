@@ -88,18 +88,21 @@ mod dbus {
     use std::os::fd::AsFd;
     use std::path::Path;
     use std::sync::mpsc::Receiver;
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     use tracing::{info, warn};
     use zbus::{Connection, Variant, connection};
 
     use super::{Manager, Unit, unit_name};
-    use crate::hypervisor::run_dir::TOKEN_VAR;
+    use crate::hypervisor::run_dir::{TOKEN_VAR, try_lock_file};
     use crate::hypervisor::supervisor_protocol::{EndKind, Ended};
     use crate::supervise::SUBCOMMAND;
 
     /// Time limit for a call to systemd.
     const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Time in which systemd closes the files of a call that it has refused.
+    const RELEASE_MAX: Duration = Duration::from_secs(1);
 
     /// Time that a unit has to end after `systemctl stop`, in microseconds.
     const STOP_USEC: u64 = 5_000_000;
@@ -115,16 +118,30 @@ mod dbus {
             }
             match started {
                 Ok(()) => info!(unit = unit_name(&unit.dir), "started systemd unit"),
-                Err(error) => {
-                    warn!(unit = unit_name(&unit.dir), %error, "systemd did not start a supervisor");
-                    let ended = Ended::new(EndKind::NotStarted, format!("systemd did not start it: {error}"));
-                    if let Err(error) = unit.dir.write_end(&ended) {
-                        warn!(%error, "could not record the end of a run");
-                    }
-                    let _ = fs::remove_file(&unit.lock_path);
-                }
+                Err(error) => end_unless_pending(unit, &error),
             }
             // Dropping `unit` closes the daemon's copies of the connection and the lock.
+        }
+    }
+
+    /// Records the end of a run after a failed call. If systemd or D-Bus keeps the lock, the run may still start.
+    /// Then the host thread follows it like any other.
+    fn end_unless_pending(Unit { dir, lock, lock_path, connection: _open, .. }: Unit, error: &zbus::Error) {
+        warn!(unit = unit_name(&dir), %error, "systemd did not confirm the start of a supervisor");
+        drop(lock);
+        let until = Instant::now() + RELEASE_MAX;
+        while Instant::now() < until {
+            if let Ok(Some(_lock)) = try_lock_file(&lock_path) {
+                let ended = Ended::new(EndKind::NotStarted, format!("systemd did not start it: {error}"));
+                if !dir.has_ended()
+                    && let Err(error) = dir.write_end(&ended)
+                {
+                    warn!(%error, "could not record the end of a run");
+                }
+                let _ = fs::remove_file(&lock_path);
+                return;
+            }
+            std::thread::sleep(RELEASE_MAX / 100);
         }
     }
 

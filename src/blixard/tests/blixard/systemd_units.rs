@@ -10,9 +10,10 @@ use crate::host::{self, LEASE, RUN, Setup, entries, eventually, is_missing, proc
 use blixard::hypervisor::{Backends, Config, Manager, Options, Sink};
 use blixard::supervise::boot_time;
 use blixard_node::hypervisor::{Done, Exit, HypervisorError, HypervisorRequest, RunState, RunView};
+use blixard_node::input::Input;
 use blixard_node::spec::VmSpec;
 use blixard_node::time::Duration;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// Runs in the mount namespace. systemd needs the bus at its start.
@@ -188,4 +189,25 @@ fn start_without_systemd_fails_with_reason() {
     }
     assert_eq!(host.call(HypervisorRequest::List), Ok(Done::Listed(vec![])));
     host.assert_nothing_left();
+}
+
+/// Otherwise, the next daemon would start the VM a second time.
+#[test]
+fn run_that_systemd_starts_after_a_timeout_is_adopted() {
+    let Some(systemd) = Systemd::start() else { return };
+    let mut host = Host::with(Units(Manager::At(address(systemd.folder()))), tempfile::tempdir().unwrap());
+    let (vm, status) = (host.sleeping_vm(), systemd.busctl(&["status", MANAGER[0]]).unwrap());
+    let pid =
+        status.lines().find_map(|line| Pid::from_raw(line.strip_prefix("PID=")?.parse().ok()?)).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    host.submit(host.start_request(RUN, &vm, Duration::from_secs(60)));
+    // Longer than both attempts of the daemon.
+    std::thread::sleep(StdDuration::from_secs(23));
+    kill_process(pid, Signal::CONT).unwrap();
+    let started = host.next();
+    assert!(matches!(started, Input::HypervisorDone { result: Ok(Done::Started), .. }), "{started:?}");
+    host.reopen();
+    let running = Done::Listed(vec![RunView { run: RUN, state: RunState::Running }]);
+    assert_eq!(host.call(HypervisorRequest::List), Ok(running));
+    host.stop(RUN);
 }

@@ -1,12 +1,17 @@
 //! Running guests that move to other hosts, with their disks.
 
 use std::fs;
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use blixard_node::request::VmView;
 use blixard_node::spec::Phase;
 use blixard_node::state::live_moves::MOVING;
+use serde_json::json;
 
 use super::client::qemu_vm;
 use super::cluster::{Cluster, all_well};
@@ -147,4 +152,30 @@ async fn read_only_disk_is_not_replaced_by_its_base() {
     cluster.caller().create_and_start("db", qemu_vm(&payload, 32)).await;
     let refused = run(&cluster, &["vm", "move", "db", "--live"]).unwrap_err();
     assert!(refused.contains("read-only disk \"rom\""), "{refused}");
+}
+
+/// The test leaves QEMU as a daemon does that is killed just before the last step of a move.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guest_continues_after_an_abandoned_switchover() {
+    let Some(cluster) = with_guest(0).await else { return };
+    run(&cluster, &["vm", "pause", "db"]).unwrap();
+    let sink = cluster.folder().join("sink");
+    let listener = UnixListener::bind(&sink).unwrap();
+    thread::spawn(move || io::copy(&mut listener.accept()?.0, &mut io::sink()));
+    let monitor = UnixStream::connect(volumes(&cluster, 1, "db").join("monitor.sock")).unwrap();
+    monitor.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let capabilities =
+        ["pause-before-switchover", "events"].map(|name| json!({ "capability": name, "state": true }));
+    for (command, arguments) in [
+        ("qmp_capabilities", json!({})),
+        ("migrate-set-capabilities", json!({ "capabilities": capabilities })),
+        ("migrate", json!({ "uri": format!("unix:{}", sink.display()) })),
+    ] {
+        writeln!(&monitor, "{}", json!({ "execute": command, "arguments": arguments })).unwrap();
+    }
+    assert!(BufReader::new(monitor).lines().any(|line| line.unwrap().contains("pre-switchover")));
+    let count = || ticks(cluster.folder(), "db", 1).0.len();
+    let before = count();
+    run(&cluster, &["vm", "resume", "db", "--no-wait"]).unwrap();
+    until("the guest continues", || count() > before + 1).await;
 }

@@ -429,8 +429,9 @@ fn check_images(folder: &Path) -> Result<(), CopyError> {
 /// Removes what earlier daemons have not completed, and thaws the guests that they have frozen.
 pub(super) fn remove_drafts(state_dir: &Path) {
     let volumes = state_dir.join("volumes");
-    guest_agent::thaw_all(&volumes);
+    let frozen = guest_agent::left_frozen(&volumes);
     let _ = fs::remove_dir_all(volumes.join(draft::FOLDER));
+    guest_agent::thaw_all(&volumes, frozen);
 }
 
 /// Removes the snapshots and incomplete copies of a VM.

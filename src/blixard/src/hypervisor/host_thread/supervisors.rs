@@ -1,6 +1,6 @@
 //! Follows the supervisors of the living runs, and finishes each run that has ended.
 
-use blixard_node::hypervisor::{Done, HypervisorError, Run};
+use blixard_node::hypervisor::{Done, HypervisorError, Run, RunState};
 use blixard_node::ids::VmId;
 use blixard_node::input::Input;
 use blixard_node::spec::VmName;
@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::start::spawn_supervisor;
 use super::{HostThread, RETRY, uncertain};
-use crate::hypervisor::live_moves::arrival;
+use crate::hypervisor::live_moves::{arrival, end_abandoned};
 use crate::hypervisor::run_dir::RunDir;
 use crate::hypervisor::supervisor_protocol::{EndKind, Ended, Event, Phase, Received, Request};
 use crate::hypervisor::{cleanup, volumes};
@@ -63,6 +63,14 @@ impl HostThread {
                     }
                 }
                 Received::Message(Event::Answer { request, refused }) => {
+                    // The agent repeats its request after the next list.
+                    if request == Request::Resume
+                        && refused.is_some()
+                        && vm.view().state == RunState::Paused
+                        && let Ok(name) = VmName::new(&vm.name)
+                    {
+                        end_abandoned(self.state.root().into(), name);
+                    }
                     for op in vm.take_answered(request, refused.is_none()) {
                         let done = if request == Request::Pause { Done::Paused } else { Done::Resumed };
                         complete(op, refused.as_ref().map_or(Ok(done), |reason| Err(uncertain(reason))));

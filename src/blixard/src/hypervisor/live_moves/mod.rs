@@ -29,6 +29,7 @@ use super::Sink;
 use super::run_dir::RunDir;
 use super::volumes::{DISKS_SOCKET, MEMORY_SOCKET};
 use sender::Sender;
+pub(super) use sender::end_abandoned;
 
 /// The content of a stream between two hypervisors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

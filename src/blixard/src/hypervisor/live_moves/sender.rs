@@ -81,7 +81,7 @@ impl Sender {
         let (shared, disks, streams) = (Arc::clone(&self.shared), Vec::new(), vec![to.try_clone()?]);
         let mut qemu = Qemu { monitor, shared, disks, streams };
         // An earlier daemon may have left something.
-        qemu.end_all();
+        end_all(&mut qemu.monitor);
         self.mirror_disks(&mut qemu)?;
         self.send_memory(&mut qemu, to)
     }
@@ -355,34 +355,7 @@ impl Qemu {
         for stream in self.streams.drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
-        self.end_all();
-    }
-
-    fn end_all(&mut self) {
-        let _ = self.ask("migrate_cancel", json!({}));
-        let until = Instant::now() + ANSWER_MAX;
-        while Instant::now() < until {
-            let Ok(jobs) = self.ask("query-jobs", json!({})) else { return };
-            let jobs = jobs.as_array().cloned().unwrap_or_default();
-            if jobs.is_empty() {
-                break;
-            }
-            for job in &jobs {
-                let ended = job["status"] == "concluded";
-                // It may have ended in between.
-                let _ = match ended {
-                    true => self.ask("job-dismiss", json!({ "id": job["id"] })),
-                    false => self.ask("block-job-cancel", json!({ "device": job["id"], "force": true })),
-                };
-            }
-            thread::sleep(Duration::from_millis(10));
-        }
-        let nodes = self.ask("query-named-block-nodes", json!({ "flat": true })).unwrap_or_default();
-        for node in nodes.as_array().into_iter().flatten() {
-            if let Some(name) = node["node-name"].as_str().filter(|name| name.starts_with("move-")) {
-                let _ = self.ask("blockdev-del", json!({ "node-name": name }));
-            }
-        }
+        end_all(&mut self.monitor);
     }
 }
 
@@ -390,5 +363,43 @@ impl Drop for Qemu {
     fn drop(&mut self) {
         // After a complete move, there is nothing to end.
         self.clean_up();
+    }
+}
+
+/// Ends a move that an earlier daemon has left. QEMU refuses to resume its guest until then.
+pub(in crate::hypervisor) fn end_abandoned(state_dir: PathBuf, vm: VmName) {
+    thread::spawn(move || {
+        // A sender or a copy of this daemon has the lock.
+        let Ok(Some(_lock)) = VolumeLock::take(&state_dir, &vm) else { return };
+        if let Ok(mut monitor) = QemuMonitor::connect(&volumes::folder(&state_dir, &vm)) {
+            end_all(&mut monitor);
+        }
+    });
+}
+
+fn end_all(monitor: &mut QemuMonitor) {
+    let _ = monitor.ask("migrate_cancel", &json!({}));
+    let until = Instant::now() + ANSWER_MAX;
+    while Instant::now() < until {
+        let Ok(jobs) = monitor.ask("query-jobs", &json!({})) else { return };
+        let jobs = jobs.as_array().cloned().unwrap_or_default();
+        if jobs.is_empty() {
+            break;
+        }
+        for job in &jobs {
+            let ended = job["status"] == "concluded";
+            // It may have ended in between.
+            let _ = match ended {
+                true => monitor.ask("job-dismiss", &json!({ "id": job["id"] })),
+                false => monitor.ask("block-job-cancel", &json!({ "device": job["id"], "force": true })),
+            };
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    let nodes = monitor.ask("query-named-block-nodes", &json!({ "flat": true })).unwrap_or_default();
+    for node in nodes.as_array().into_iter().flatten() {
+        if let Some(name) = node["node-name"].as_str().filter(|name| name.starts_with("move-")) {
+            let _ = monitor.ask("blockdev-del", &json!({ "node-name": name }));
+        }
     }
 }

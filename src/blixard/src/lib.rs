@@ -31,6 +31,7 @@ pub mod hypervisor;
 pub mod mailbox;
 pub mod metrics;
 pub mod net;
+mod operators;
 #[cfg(not(madsim))]
 pub mod private_network;
 pub mod recorder;

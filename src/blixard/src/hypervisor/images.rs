@@ -21,8 +21,8 @@ use super::trusted_path::untrusted_part;
 /// Folder with images that a daemon of root accepts without being told.
 pub const FOLDER: &str = "/var/lib/blixard/images";
 
-/// Folders with secrets, besides those of the configuration: logins, and the environment of the daemon.
-const SECRET_FOLDERS: [&str; 2] = ["/etc/blixard", "/proc"];
+/// The places for secrets that the guides name, and the environment of the daemon.
+const SECRET_PATHS: [&str; 4] = ["/etc/blixard", "/etc/blixard.env", "/etc/blixard-metrics-token", "/proc"];
 
 /// Time limit for opening a file. A dead network mount would otherwise block for hours.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ pub struct Images {
     /// The same folders as the operator has named them, perhaps through links.
     named_folders: Vec<PathBuf>,
     data_dir: PathBuf,
-    secret_folders: Vec<PathBuf>,
+    secret_paths: Vec<PathBuf>,
     /// Files that VMs had when this daemon started.
     earlier: Arc<BTreeSet<PathBuf>>,
     /// Threads that still wait for a file.
@@ -61,13 +61,13 @@ impl Images {
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let real = |path: &PathBuf| fs::canonicalize(path).unwrap_or_else(|_| path.clone());
-        let secret_folders =
-            [[config.secrets_dir.clone(), config.pool_dir.clone()], SECRET_FOLDERS.map(Into::into)];
+        let mut secret_paths = vec![config.secrets_dir.clone(), config.pool_dir.clone()];
+        secret_paths.extend(SECRET_PATHS.map(PathBuf::from));
         Self {
             folders: config.image_dirs.iter().map(real).collect(),
             named_folders: config.image_dirs.clone(),
             data_dir: real(&config.data_dir),
-            secret_folders: secret_folders.iter().flatten().map(real).collect(),
+            secret_paths: secret_paths.iter().map(real).collect(),
             earlier: Arc::new(earlier_files(&config.state_dir)),
             stuck: Arc::default(),
         }
@@ -82,12 +82,13 @@ impl Images {
             format!("{name} cannot be opened within {} s: check its file system", OPEN_TIMEOUT.as_secs())
         })?;
         let (untrusted, image) = opened.map_err(|error| format!("{name}: {error}"))?;
-        if let Err(reason) = self.check(&image.path).and_then(|()| self.check_trust(path, untrusted)) {
+        if let Err(reason) = self.check(&image.path) {
             if !self.earlier.contains(path) {
                 return Err(format!("{name} {reason}"));
             }
             warn!(path = %path.display(), reason, "kept a file that would be refused if its VM were new");
         }
+        self.check_trust(path, untrusted).map_err(|reason| format!("{name} {reason}"))?;
         Ok(image)
     }
 
@@ -136,7 +137,7 @@ impl Images {
         if hides(&self.data_dir) {
             return Err("is in the data directory of the node: move it to another folder".into());
         }
-        if let Some(folder) = self.secret_folders.iter().find(|folder| hides(folder)) {
+        if let Some(folder) = self.secret_paths.iter().find(|folder| hides(folder)) {
             let folder = folder.display();
             return Err(format!("is in {folder}, which has secrets of the node: move it to another folder"));
         }

@@ -12,6 +12,8 @@ use rustix::fs::Mode;
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 
+use crate::operators::operators;
+
 /// The limit of links in one path, as in Linux.
 const LINKS_MAX: u32 = 40;
 
@@ -45,9 +47,12 @@ fn follow(at: &mut PathBuf, path: &Path, links: &mut u32) -> io::Result<Option<P
 
 fn is_trusted(file: &Metadata) -> bool {
     let (user, mode) = (geteuid().as_raw(), Mode::from_raw_mode(file.mode()));
-    // Many systems give each user a group of their own, which may write.
-    let is_own_group = [(0, 0), (user, getegid().as_raw())].contains(&(file.uid(), file.gid()));
-    let others_write = mode.contains(Mode::WOTH) || (mode.contains(Mode::WGRP) && !is_own_group);
+    // Many systems give each user a group of their own. That of the system's daemon has the operators.
+    let is_own_group = || {
+        [(0, 0), (user, getegid().as_raw())].contains(&(file.uid(), file.gid()))
+            && operators() != Some(file.gid())
+    };
+    let others_write = mode.contains(Mode::WOTH) || (mode.contains(Mode::WGRP) && !is_own_group());
     let is_sticky = file.is_dir() && mode.contains(Mode::SVTX);
     [0, user].contains(&file.uid()) && (file.is_symlink() || is_sticky || !others_write)
 }

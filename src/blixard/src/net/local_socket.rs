@@ -17,13 +17,12 @@ use std::time::Duration;
 use blixard_node::access::UserRole;
 use rustix::process::geteuid;
 
+use crate::operators::operators;
+
 const SUFFIX: &str = ".sock";
 
 /// The folder of root's daemons, and of a service to which systemd has given it.
 const SYSTEM_FOLDER: &str = "/run/blixard";
-
-/// The group whose members may operate the system's daemon.
-const OPERATORS: &str = "blixard";
 
 /// The socket of a daemon. The file is removed when this is dropped.
 #[derive(Debug)]
@@ -94,17 +93,6 @@ impl LocalSocket {
     pub(super) fn into_parts(self) -> io::Result<(tokio::net::UnixListener, SocketFile)> {
         Ok((tokio::net::UnixListener::from_std(self.listener)?, self.file))
     }
-}
-
-/// The ID of the group whose members may operate the system's daemon, if there is one.
-fn operators() -> Option<u32> {
-    group_id(&fs::read_to_string("/etc/group").ok()?, OPERATORS)
-}
-
-/// The ID of a group in the format of `/etc/group`.
-fn group_id(groups: &str, name: &str) -> Option<u32> {
-    let mut groups = groups.lines().map(|line| line.split(':'));
-    groups.find_map(|mut fields| (fields.next() == Some(name)).then(|| fields.nth(1)?.parse().ok())?)
 }
 
 /// Removes the sockets of daemons that were killed. New ones stay, because their daemon may not
@@ -262,13 +250,6 @@ mod tests {
         let crashed = LocalSocket::bind(address).unwrap();
         std::mem::forget(crashed);
         LocalSocket::bind(address).unwrap();
-    }
-
-    #[test]
-    fn group_has_the_id_in_its_own_line() {
-        let groups = "root:x:0:\nblixard-old:x:7:\nblixard:x:990:alice,bob\nkvm:x:8:blixard\n";
-        assert_eq!((group_id(groups, "blixard"), group_id(groups, "kvm")), (Some(990), Some(8)));
-        assert_eq!((group_id(groups, "x"), group_id("blixard:x:", "blixard")), (None, None));
     }
 
     #[test]

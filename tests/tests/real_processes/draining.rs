@@ -146,3 +146,16 @@ fn run(cluster: &Cluster, args: &[&str]) -> Output {
     let mut command = Command::new(blixard());
     command.env_clear().args(args).args(["--server", cluster.address(1)]).output().unwrap()
 }
+
+/// A restart would discard its memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_vm_stays_on_a_drained_host() {
+    let cluster = Cluster::three().await;
+    let names = cluster.run_vms(1).await;
+    let host = cluster.until_alive(&names).await[&names[0]].host;
+    shown(&cluster, &["wait", &names[0], "--for", "running"]);
+    shown(&cluster, &["vm", "pause", &names[0]]);
+    let drained = run(&cluster, &["host", "drain", &host.to_string()]);
+    assert_eq!(drained.status.code(), Some(4), "{drained:?}");
+    assert!(String::from_utf8_lossy(&drained.stdout).contains("it is paused"), "{drained:?}");
+}

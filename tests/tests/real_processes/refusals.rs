@@ -191,3 +191,22 @@ async fn command_reaches_members_on_other_machines() {
     let shown = String::from_utf8_lossy(&output.stdout);
     assert!(shown.contains("answered by node 2"), "{shown}{}", String::from_utf8_lossy(&output.stderr));
 }
+
+/// Both VMs have the same generation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edit_does_not_change_a_newer_vm_with_the_same_name() {
+    let cluster = Cluster::three().await;
+    std::fs::write(cluster.folder().join("vm.toml"), "memory = 64\nprocess.command = ['true']").unwrap();
+    let create = "vm create web --config vm.toml";
+    cluster.check(create, 0, "");
+    let program = blixard_tests::binary::blixard();
+    let editor = format!("{program:?} vm delete web && {program:?} {create} && sed -i s/64MiB/32MiB/");
+    let mut edit = std::process::Command::new(program);
+    edit.args(["vm", "edit", "web"])
+        .current_dir(cluster.folder())
+        .env_clear()
+        .env("TMPDIR", cluster.folder());
+    edit.env("PATH", std::env::var("PATH").unwrap()).env("BLIXARD_SERVER", cluster.address(1));
+    let output = edit.env("EDITOR", editor).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("BLX-CLI-005"), "{output:?}");
+}

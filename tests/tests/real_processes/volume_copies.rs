@@ -155,9 +155,13 @@ async fn backup_that_is_not_written_is_an_error() {
     let cluster = with_volume().await;
     let device = cluster.folder().join("device");
     symlink("/dev/null", &device).unwrap();
-    for save in [&["cluster", "backup"][..], &["volume", "export", "db"]] {
+    for save in [&["cluster", "backup"][..], &["volume", "export", "db"], &["record", "export", "-o"]] {
         let mut command = Command::new(blixard());
-        command.env_clear().args(save).args(["-", "--server", cluster.address(2)]);
+        command.env_clear().current_dir(cluster.folder()).args(save).args([
+            "-",
+            "--server",
+            cluster.address(2),
+        ]);
         let output = command.stdout(fs::File::create("/dev/full").unwrap()).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains("No space left"), "{save:?}: {error}");

@@ -400,7 +400,7 @@ pub(super) enum HostCommand {
     /// Move VMs from hosts with many to hosts with few, one at a time; QEMU guests run on, others restart
     Rebalance {
         /// Show the moves without making them
-        #[arg(long)]
+        #[arg(long, env = "BLIXARD_DRY_RUN")]
         dry_run: bool,
     },
 }

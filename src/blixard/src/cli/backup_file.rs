@@ -15,6 +15,7 @@ pub(super) struct BackupFile<'a> {
     path: &'a Path,
     /// None for standard output.
     draft: Option<(PathBuf, File)>,
+    written: u64,
 }
 
 impl<'a> BackupFile<'a> {
@@ -22,15 +23,21 @@ impl<'a> BackupFile<'a> {
     pub(super) fn create(path: &'a Path) -> Result<Self, CliError> {
         let draft = (path != Path::new("-")).then(|| create_draft(path)).transpose();
         let wrong = |error| CliError::Usage(format!("cannot write {}: {error}", path.display()));
-        Ok(Self { path, draft: draft.map_err(wrong)? })
+        Ok(Self { path, draft: draft.map_err(wrong)?, written: 0 })
     }
 
     /// Unlike for other results, a closed pipe is an error: the backup is incomplete.
     pub(super) fn write(&mut self, data: &[u8]) -> Result<(), CliError> {
+        self.written += data.len() as u64;
         match &mut self.draft {
             Some((_, file)) => file.write_all(data).map_err(|error| self.failed(&error)),
             None => super::stdout::write(data).map_err(|error| super::stdout::failed(&error)),
         }
+    }
+
+    /// The number of bytes so far.
+    pub(super) fn written(&self) -> u64 {
+        self.written
     }
 
     /// Returns the path of the complete file, or none for standard output.

@@ -85,6 +85,13 @@ async fn update_from(
         return Err(CliError::Usage(format!("VM \"{}\" cannot become {name:?}: create another VM", vm.name)));
     }
     Pins::new(false).pin(client, output, &mut spec, Some(newest_spec(&vm)), &folder).await?;
+    // A newer VM with this name may have reached the same generation.
+    if client.get(vm.name.as_str(), false).await?.id != vm.id {
+        return Err(CliError::ChangedMeanwhile {
+            name: vm.name.to_string(),
+            how: "was deleted and created again",
+        });
+    }
     let level = client.status(false).await?.level;
     let step = Step::update(client, level, vm, spec, None).await?;
     let update = step.view();

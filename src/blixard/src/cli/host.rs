@@ -283,6 +283,9 @@ async fn move_away(
     if vm.phase == Phase::Exited {
         return Ok(Some("it has exited: stop or delete it".into()));
     }
+    if vm.paused && !restart {
+        return Ok(Some("it is paused: resume or stop it".into()));
+    }
     if vm.phase == Phase::Running && vm.spec.hypervisor == "qemu" && is_first_attempt && !restart {
         // If that is not possible, it may still move with a restart.
         if matches!(ask_to_move(client, vm, false, true).await, Ok(None)) {

@@ -23,7 +23,7 @@ pub(super) struct Names {
     #[arg(long = "label", short, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = pair)]
     labels: Vec<(String, String)>,
     /// All VMs
-    #[arg(long, short, conflicts_with = "names")]
+    #[arg(long, short, conflicts_with_all = ["names", "flag"])]
     all: bool,
 }
 

@@ -77,16 +77,15 @@ async fn download(
         }
     };
     let mut stream = client.call(send).await?;
-    let (mut checksum, mut bytes, mut reports) = (Checksum::default(), 0, Reports::new(output));
+    let (mut checksum, mut reports) = (Checksum::default(), Reports::new(output));
     loop {
         match stream.message().await {
             Ok(Some(chunk)) => {
                 checksum.update(&chunk.data);
                 file.write(&chunk.data)?;
-                bytes += chunk.data.len() as u64;
                 chunk.progress.iter().for_each(|progress| reports.note(progress));
             }
-            Ok(None) if checksum.is_right() => return Ok(bytes),
+            Ok(None) if checksum.is_right() => return Ok(file.written()),
             Ok(None) => {
                 let reason = "the file did not arrive completely: try again".into();
                 return Err(CliError::Unreachable { servers: Vec::new(), reason });

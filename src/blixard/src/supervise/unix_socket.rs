@@ -42,7 +42,7 @@ fn new_socket(kind: SocketType) -> io::Result<OwnedFd> {
 /// The address leads through a file descriptor of the folder, because a socket's path has 108 bytes
 /// at most.
 fn with_address<T>(path: &Path, use_address: impl FnOnce(&SocketAddrUnix) -> io::Result<T>) -> io::Result<T> {
-    let folder = File::open(path.parent().unwrap_or(Path::new("/")))?;
+    let folder = File::open(path.with_file_name("."))?;
     let mut address = format!("/proc/self/fd/{}/", folder.as_raw_fd()).into_bytes();
     address.extend(path.file_name().unwrap_or_default().as_bytes());
     use_address(&SocketAddrUnix::new(address)?)

@@ -1,7 +1,6 @@
 //! `blixard record export`
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::time::WallMs;
@@ -11,11 +10,11 @@ use blixard_runtime::record::{Block, BlockKind, Export, MAGIC};
 use bytes::BytesMut;
 use clap::Args;
 use serde::Serialize;
-use tempfile::NamedTempFile;
 use tonic::Streaming;
 
 use super::{ask_reach, explain, hello, members};
 use crate::cli::args::{ClientArgs, node_id};
+use crate::cli::backup_file::BackupFile;
 use crate::cli::client::Client;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Output, Show, memory};
@@ -36,7 +35,7 @@ pub(super) struct ExportArgs {
     /// Export only this host; repeat the option, or separate with commas [default: all hosts]
     #[arg(long = "node", env = "BLIXARD_NODE", value_name = "ID", value_delimiter = ',', value_parser = node_id)]
     nodes: Vec<NodeId>,
-    /// File to write
+    /// File to write, or - for standard output
     #[arg(
         long = "output",
         short = 'o',
@@ -97,37 +96,6 @@ impl Blocks {
     }
 }
 
-/// A file that is complete or not there at all. Only its owner can read it.
-struct Draft<'a> {
-    file: NamedTempFile,
-    path: &'a Path,
-    len: u64,
-}
-
-impl<'a> Draft<'a> {
-    fn new(path: &'a Path) -> Result<Self, CliError> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let file = NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))
-            .map_err(|error| cannot_write(path, &error.kind().into()))?;
-        Ok(Self { file, path, len: 0 })
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
-        self.len += bytes.len() as u64;
-        self.file.write_all(bytes).map_err(|error| cannot_write(self.path, &error))
-    }
-
-    fn finish(self) -> Result<u64, CliError> {
-        let Self { file, path, len } = self;
-        let kept = file.as_file().sync_all().and_then(|()| Ok(file.persist(path)?));
-        kept.map(|_| len).map_err(|error| cannot_write(path, &error))
-    }
-}
-
-fn cannot_write(path: &Path, error: &std::io::Error) -> CliError {
-    CliError::Usage(format!("cannot write {}: {error}", path.display()))
-}
-
 pub(super) async fn run(args: &ExportArgs, mut client: Client, output: Output) -> Result<Exit, CliError> {
     let cluster = ClusterId(hello(&mut client).await?.cluster);
     let now = client.call(async |channel| ask_reach(channel, None).await.map_err(explain)).await?.now_ms;
@@ -138,7 +106,7 @@ pub(super) async fn run(args: &ExportArgs, mut client: Client, output: Output) -
     let mut hosts = if args.nodes.is_empty() { members(&mut client).await?.0 } else { args.nodes.clone() };
     hosts.sort_unstable();
     hosts.dedup();
-    let mut draft = Draft::new(&args.file)?;
+    let mut draft = BackupFile::create(&args.file)?;
     draft.write(&[&MAGIC[..], &export.block().encoded].concat())?;
     let (mut nodes, mut missing) = (Vec::new(), Vec::new());
     for host in hosts {
@@ -152,9 +120,14 @@ pub(super) async fn run(args: &ExportArgs, mut client: Client, output: Output) -
         return Err(CliError::NoRecord { reasons: missing });
     }
     draft.write(&Block::new(BlockKind::End, &[]).encoded)?;
+    let bytes = draft.written();
+    if draft.finish()?.is_none() {
+        missing.iter().for_each(|sentence| output.progress(&format!("incomplete: {sentence}")));
+        return Ok(Exit::Ok);
+    }
     let (file, since, until) =
         (args.file.display().to_string(), since::show(export.since), since::show(export.until));
-    output.show(&Exported { file, bytes: draft.finish()?, since, until, nodes, missing, warning: WARNING });
+    output.show(&Exported { file, bytes, since, until, nodes, missing, warning: WARNING });
     Ok(Exit::Ok)
 }
 
@@ -163,7 +136,7 @@ async fn copy(
     client: &mut Client,
     host: NodeId,
     export: Export,
-    draft: &mut Draft<'_>,
+    draft: &mut BackupFile<'_>,
     missing: &mut Vec<String>,
 ) -> Result<bool, CliError> {
     let request =

@@ -157,6 +157,7 @@ fn rebalance_moves_vms_to_the_healthy_host_with_the_fewest() {
     status.members[0].labels.insert("hypervisor.process".into(), "true".into());
     cli.state(|state| state.statuses = [status].into());
     cli.run("host rebalance --dry-run");
+    assert!(cli.command("host rebalance").env("BLIXARD_DRY_RUN", "true").output().unwrap().status.success());
     cli.state(|state| assert!(state.moves.is_empty(), "{:?}", state.moves));
     cli.run("host rebalance");
     cli.state(|state| {

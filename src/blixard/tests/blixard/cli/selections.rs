@@ -84,3 +84,11 @@ fn patterns_and_labels_select_vms() {
         exit: 0
     "#]]);
 }
+
+#[test]
+fn all_vms_and_a_name_in_a_variable_exclude_each_other() {
+    let cli = TestCli::new();
+    cli.run("vm create web --config vm.toml");
+    let output = cli.command("vm stop --all").env("BLIXARD_NAME", "web").output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{}", printed(&output));
+}

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
@@ -95,9 +96,12 @@ pub(crate) fn kernel_lists_children() -> bool {
 
 /// The text of the file `name` of each thread of a process.
 fn thread_files(pid: Pid, name: &str) -> impl Iterator<Item = String> {
-    let threads =
-        fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
-    threads.filter_map(move |thread| fs::read_to_string(thread.path().join(name)).ok())
+    threads(pid).filter_map(move |thread| fs::read_to_string(thread.join(name)).ok())
+}
+
+fn threads(pid: Pid) -> impl Iterator<Item = PathBuf> {
+    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
+    threads.into_iter().flatten().flatten().map(|thread| thread.path())
 }
 
 /// Sends `signal` to all descendants, including those that are created meanwhile.
@@ -144,12 +148,19 @@ pub(super) fn stop_all(until: u64) -> bool {
     }
 }
 
-/// Whether all threads of a process are stopped or dead.
+/// The functions in which different kernels wait for the child of a `vfork`.
+const VFORK_WAITS: [&str; 3] = ["kernel_clone", "_do_fork", "wait_for_vfork_done"];
+
+/// Whether all threads of a process are stopped or dead, or wait for a child that must be stopped too.
 fn is_stopped(pid: Pid) -> bool {
-    thread_files(pid, "stat").all(|stat| {
+    threads(pid).all(|thread| {
+        let read = |name| fs::read_to_string(thread.join(name)).unwrap_or_default();
         // The state comes after the name, which ends at the last bracket.
-        let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
-        state.is_none_or(|state| "TtZX".contains(state))
+        match read("stat").rsplit_once(") ").and_then(|(_, rest)| rest.chars().next()) {
+            // After `vfork`, a thread waits for its child. It never stops while that child is stopped.
+            Some('D') => VFORK_WAITS.contains(&read("wchan").as_str()),
+            state => state.is_none_or(|state| "TtZX".contains(state)),
+        }
     })
 }
 

@@ -395,3 +395,21 @@ fn measure_memory_of_100_supervisors() {
         println!("{key} {} KiB on average, {max} KiB at most", sum / sizes.len() as u64);
     }
 }
+
+/// Shells start each command with `vfork`. Here, the child waits for a pipe before it executes its program.
+#[test]
+fn vm_is_frozen_while_a_process_waits_in_vfork() {
+    if host::is_missing(&["python3"]) {
+        return;
+    }
+    let mut host = Host::new();
+    let (script, pipe) = (host.folder().join("spawn.py"), host.folder().join("pipe"));
+    let spawn = format!(
+        "os.posix_spawn('/bin/true', ['true'], {{}}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, {pipe:?}, 0, 0)])"
+    );
+    fs::write(&script, format!("import os\nos.mkfifo({pipe:?})\n{spawn}\n")).unwrap();
+    let vm = host.shell(&format!("exec python3 {}", script.display()));
+    assert_eq!(host.start_for(RUN, &vm, Duration::from_secs(3)), Ok(Done::Started));
+    host.until_frozen();
+    host.stop(RUN);
+}

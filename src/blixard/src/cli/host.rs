@@ -138,7 +138,7 @@ async fn left_since_drain(client: &mut Client, node: NodeId) -> Result<Vec<VmVie
     let page = ListVmsRequest { without_payloads: true, ..Default::default() };
     let (_, vms) = client.list(page, |vm| vm).await?;
     let is_elsewhere = |vm: &VmView| vm.assigned.is_some_and(|(host, _)| host != node);
-    let others: Vec<VmView> = vms.into_iter().filter(is_elsewhere).collect();
+    let others: Vec<VmView> = vms.into_iter().filter(|vm| is_elsewhere(vm) && !vm.paused).collect();
     let names: Vec<String> = others.iter().map(|vm| vm.name.to_string()).collect();
     let events = client.events(&names, false).await?;
     let has_left = |events: Option<(u64, Vec<Transition>)>| {
@@ -232,7 +232,10 @@ async fn copy_all(
 /// A process with `local_volume` may keep its data anywhere on the host.
 fn needs_copy(vm: &VmView) -> bool {
     let has_other_data = vm.spec.local_volume && vm.spec.hypervisor == "process";
-    vm.volumes_on.is_some() && !has_other_data && !matches!(vm.phase, Phase::Exited | Phase::Paused)
+    vm.volumes_on.is_some()
+        && !has_other_data
+        && !vm.paused
+        && !matches!(vm.phase, Phase::Exited | Phase::Paused)
 }
 
 /// Stops a VM, and starts it on another host with its volumes. Returns the reason if it stays.

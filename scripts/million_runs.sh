@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Continues the search for a million runs without a failure of the node, and logs each finished batch:
 #
-#   scripts/million_runs.sh [--batches N]
+#   scripts/million_runs.sh [--anew] [--batches N]
 #
 # A batch has 5,000 runs. With --batches, the script stops after N more of them; with 0, it only prints
 # the totals. Commit the log, and any machine can continue it. After Ctrl-C, only the last batch is
 # repeated. All batches run on one commit, until the node changes. The exit code is 1 if a run has failed
 # and was not shown to be a false alarm. Needs what fast_sim.sh needs.
+#
+# With --anew, the count begins again on the newest commit, for example to use a corrected checker.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -54,7 +56,7 @@ commit_to_search() {
     last=$(tail -n +2 "$log" | tail -n 1 | cut -f 2)
     git cat-file -e "${last:=HEAD}^{commit}" 2>/dev/null ||
         fail "commit $last of the last batch is missing. Run \"git fetch --unshallow\"."
-    git diff --quiet "$last" HEAD -- "${node[@]}" || last=HEAD
+    ! $anew && git diff --quiet "$last" HEAD -- "${node[@]}" || last=HEAD
     git rev-parse --short=8 "$last"
 }
 
@@ -73,10 +75,15 @@ run_batch() {
         "$(value inconclusive)" "$(value failed)" "$(value trace)" "$options" "${failures:--}" >>"$log"
 }
 
+anew=false
+if [ "${1:-}" = --anew ]; then
+    anew=true
+    shift
+fi
 case "$#:${1:-}" in
 0:) left=$goal ;;
 2:--batches) left=$2 ;;
-*) fail "invalid arguments \"$*\". Use --batches N, or none." ;;
+*) fail "invalid arguments \"$*\". Use [--anew] [--batches N]." ;;
 esac
 [[ $left =~ ^(0|[1-9][0-9]{0,8})$ ]] || fail "invalid number of batches \"$left\". Use a number such as 10."
 changed=$(git status --porcelain -- "${inputs[@]}")

@@ -31,7 +31,8 @@ pub(crate) fn check(checkpoint: &Checkpoint) -> Result<(), Finding> {
     }
 }
 
-/// For each list: whether it was made, or refused as too much. Other answers are left out.
+/// For each list: whether it was made, or refused as too much. Other answers are left out: a voter whose
+/// replica is left behind passes the requests on, until that queue is full.
 fn lists(copy: &mut Replayer, now: Now, count: u64) -> Vec<bool> {
     let page = VmPage { after: None, bytes_max: Some(VmPage::BYTES_MAX), without_payloads: true };
     let request = Request::Read { read: Read::ListVms(page), consistency: Consistency::Stale };
@@ -40,7 +41,9 @@ fn lists(copy: &mut Replayer, now: Now, count: u64) -> Vec<bool> {
         |number| Input::Request { ticket: Ticket(TICKETS + number), caller, request: request.clone().into() };
     copy.run(now, (0..count).map(ask).collect(), Vec::new());
     let own = copy.effects.replies.iter().filter(|(ticket, _)| ticket.0 >= TICKETS);
-    own.filter(|(_, reply)| matches!(reply, Ok(_) | Err(RequestError::Overloaded { .. })))
-        .map(|(_, reply)| reply.is_ok())
-        .collect()
+    own.filter(|(_, reply)| {
+        matches!(reply, Ok(_) | Err(RequestError::Overloaded { max: LISTED_BYTES_MAX, .. }))
+    })
+    .map(|(_, reply)| reply.is_ok())
+    .collect()
 }

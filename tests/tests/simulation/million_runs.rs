@@ -125,3 +125,13 @@ fn unfinished_batches_and_uncommitted_sources_do_not_count() {
     assert_ends(repository.search(1, 5_000, &[]), 2, "Commit them first:\n M src/node/src/lib.rs");
     assert_eq!(repository.options(), [""; 0]);
 }
+
+#[test]
+fn count_begins_anew_on_request_and_continues_with_the_new_simulator() {
+    let Some(repository) = Repository::new() else { return };
+    assert_counts(repository.search(1, 5_000, &[7]), 1, [4_989, 10, 1, 0]);
+    repository.commit("echo >>simulator/src/main");
+    let summary = "runs 5000\ninconclusive 0\nfailed 0\ntrace abcd";
+    assert_counts(repository.run("scripts/million_runs.sh --anew --batches 1", summary), 0, [5_000, 0, 0, 0]);
+    assert_counts(repository.search(1, 5_000, &[]), 0, [9_990, 10, 0, 0]);
+}

@@ -91,6 +91,7 @@ fn one_of_each() -> Vec<Body> {
         level: Level::NEWEST,
         is_low_on_space: true,
         volumes: Some(VolumeList::default()),
+        collected: Some(Vec::new()),
     };
     let ack = HeartbeatAck {
         nonce: Nonce::default(),

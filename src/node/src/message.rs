@@ -169,6 +169,9 @@ pub struct Heartbeat {
     pub is_low_on_space: bool,
     /// All volumes that the host keeps, if the cluster has recorded others.
     pub volumes: Option<VolumeList>,
+    /// The specs that the host has for its next assignments. Absent below [`Level::SPEC_PARTS`]: such a host
+    /// needs all specs in one answer.
+    pub collected: Option<Vec<(Run, Generation)>>,
 }
 
 /// The identity of a heartbeat. An agent ignores acknowledgements for an earlier process.
@@ -195,7 +198,7 @@ pub struct HeartbeatAck {
     pub ttl: Duration,
     /// The revision of the state that this answer was made from.
     pub revision: Revision,
-    /// All assignments of the host, unless the agent has them already.
+    /// All assignments of the host, unless the agent has them already or has to wait for their specs.
     pub assignments: Option<Vec<Assignment>>,
     /// The member directory, voters first: the agent looks for the next leader there. Empty if it
     /// has not changed.
@@ -221,7 +224,7 @@ pub struct Assignment {
     pub name: VmName,
     pub generation: Generation,
     pub wanted: Wanted,
-    /// None if the host has it: its heartbeat reported this run under this generation.
+    /// None if the heartbeat has named this run under this generation, or if the spec follows in a later answer.
     pub spec: Option<Arc<VmSpec>>,
     /// The artifact that every host has to run, if a host has built it already. See
     /// [`Done::Prepared`](crate::hypervisor::Done::Prepared).

@@ -177,6 +177,12 @@ probes! {
     ConnectionChecked = "agent-connection-checked",
     /// A host got new assignments without a spec that it had.
     SpecNotSentAgain = "spec-not-sent-again",
+    /// The specs that a host lacks did not fit into one answer.
+    SpecsSentInParts = "specs-sent-in-parts",
+    /// A heartbeat got no answer, because the host has not confirmed the specs of the last one.
+    SpecsNotRepeated = "specs-not-repeated",
+    /// A host got no specs, because those for other hosts were unconfirmed.
+    SpecsWaitForWindow = "specs-wait-for-window",
     /// An agent got a lease without the assignments or specs that it lacks, and ignored it.
     AckWithoutAssignments = "acknowledgement-without-assignments",
     /// New VMs wait until frozen ones that have moved are dead.

@@ -11,15 +11,20 @@ use blixard_node::hypervisor::Run;
 use blixard_node::ids::{Generation, NodeId, Revision, Ticket};
 use blixard_node::input::Input;
 use blixard_node::key::Key;
-use blixard_node::message::{Body, Nonce};
+use blixard_node::message::{Assignment, Body, Nonce};
 use blixard_node::request::Request;
 use blixard_node::time::{Duration, Time};
 
 use super::{Finding, Rule, Turn};
 use crate::backends::raft_types::HEARTBEAT;
+use crate::checkers::model::limits;
 
 /// The time for which a heartbeat that is not urgent may wait for others.
 const GATHER_MAX: Duration = Duration::from_millis(150);
+/// Up to so many bytes of specs, a leader must neither split nor delay an answer.
+const PART_MIN: u64 = 64 << 10;
+/// Each assignment and each spec counts so many bytes more.
+const FIELDS_BYTES: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Service {
@@ -30,8 +35,10 @@ pub(super) struct Service {
     /// The process of each host that has a lease of this term, and when its next answer is due.
     served: BTreeMap<NodeId, (u64, Option<Time>)>,
     reads: BTreeSet<Ticket>,
-    /// The assignments that hosts have reported. Only their specs may be left out.
+    /// The assignments that hosts have named. Only parts may leave out other specs.
     reported: BTreeSet<(Run, Generation)>,
+    /// The answers with specs that their hosts have not confirmed, with their bytes.
+    unconfirmed: Vec<(NodeId, Nonce, u64)>,
 }
 
 /// A heartbeat of this turn.
@@ -60,6 +67,7 @@ impl Rule for Service {
             Input::Deliver(message, credentials) => {
                 let Body::Heartbeat(heartbeat) = &message.body else { return };
                 self.reported.extend(heartbeat.reports.iter().map(|report| (report.run, report.generation)));
+                self.reported.extend(heartbeat.collected.iter().flatten());
                 self.arrived.push(Arrived {
                     from: message.from,
                     key: credentials.key,
@@ -77,12 +85,15 @@ impl Rule for Service {
     }
 
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
-        std::mem::take(&mut self.arrived).iter().for_each(|arrived| self.receive(turn, arrived));
+        let arrived = std::mem::take(&mut self.arrived);
+        arrived.iter().for_each(|arrived| self.receive(turn, arrived));
+        let excused = self.follow_specs(turn, &arrived);
         if !turn.leads_on {
             (self.is_confirming, self.served, self.reads) = (true, BTreeMap::new(), BTreeSet::new());
             return Ok(());
         }
         let has_granted = self.answers(turn)?;
+        self.served.retain(|node, _| !excused.contains(node));
         for (ticket, _) in turn.replies {
             self.reads.remove(ticket);
         }
@@ -104,6 +115,11 @@ impl Rule for Service {
             None => Ok(()),
         }
     }
+}
+
+fn spec_bytes(assignments: &[Assignment]) -> u64 {
+    let specs = assignments.iter().filter_map(|told| told.spec.as_ref());
+    specs.map(|spec| limits::size(spec) + FIELDS_BYTES).sum()
 }
 
 impl Service {
@@ -130,6 +146,31 @@ impl Service {
         }
     }
 
+    /// Returns the hosts that may get no answer, because many specs were on their way in this turn.
+    fn follow_specs(&mut self, turn: &Turn<'_>, arrived: &[Arrived]) -> Vec<NodeId> {
+        for sent in turn.sent {
+            if let Body::HeartbeatAck(ack) = &sent.message.body
+                && let Some(all) = ack.assignments.as_ref().filter(|all| spec_bytes(all) > 0)
+            {
+                self.unconfirmed.push((
+                    sent.to,
+                    ack.nonce,
+                    spec_bytes(all) + FIELDS_BYTES * all.len() as u64,
+                ));
+            }
+        }
+        let is_full = self.unconfirmed.iter().map(|(.., bytes)| bytes).sum::<u64>() >= PART_MIN;
+        let excused = self.unconfirmed.iter().filter(|_| is_full).map(|(node, ..)| *node).collect();
+        for beat in arrived.iter().filter(|beat| turn.is_honest(beat.from)) {
+            self.unconfirmed.retain(|(node, nonce, _)| {
+                (*node, nonce.process) != (beat.from, beat.nonce.process)
+                    || nonce.sequence > beat.acknowledged
+            });
+        }
+        self.unconfirmed.retain(|_| turn.node.consensus().is_leader);
+        excused
+    }
+
     /// Checks the answers to heartbeats. Returns whether one has granted a lease.
     fn answers(&mut self, turn: &Turn<'_>) -> Result<bool, Finding> {
         let is_available = |node: &NodeId| {
@@ -138,7 +179,8 @@ impl Service {
         let mut has_granted = false;
         for (to, ack) in turn.acks() {
             let mut short = ack.assignments.iter().flatten().filter(|told| told.spec.is_none());
-            if short.any(|told| !self.reported.contains(&(told.run, told.generation))) {
+            let is_part = ack.assignments.as_ref().is_some_and(|all| spec_bytes(all) >= PART_MIN);
+            if !is_part && short.any(|told| !self.reported.contains(&(told.run, told.generation))) {
                 turn.wrong("leases", format!("left out a spec that host {} cannot have", to.0))?;
             }
             let numbers = self.processes.entry((to, ack.nonce.process)).or_default();

@@ -11,6 +11,7 @@ mod lists;
 mod live_moves;
 mod reconcile;
 mod space;
+mod specs;
 mod vm;
 mod volumes;
 
@@ -21,12 +22,12 @@ use crate::config::Settings;
 use crate::context::Context;
 use crate::effects::Event;
 use crate::hypervisor::{Guest, HypervisorRequest, NO_DEADLINE, Run, VmReport};
-use crate::ids::{NodeId, OpId, Revision, VmId};
+use crate::ids::{Generation, NodeId, OpId, Revision, VmId};
 use crate::level::Level;
 use crate::message::{Assignment, Body, Heartbeat, HeartbeatAck, Nonce};
 use crate::notes::{Note, VmNews};
 use crate::probes::Probe;
-use crate::spec::Phase;
+use crate::spec::{Phase, VmSpec};
 use crate::stored::AgentRecord;
 use crate::time::{Duration, Time};
 use space::DiskSpace;
@@ -102,6 +103,8 @@ pub(crate) struct Agent {
     /// The number of redirects since the last acknowledgement.
     redirects: u32,
     vms: BTreeMap<VmId, LocalVm>,
+    /// Specs for the next assignments. The limit for the specs of a host applies to them.
+    collected: BTreeMap<(Run, Generation), Arc<VmSpec>>,
     /// The hypervisor operations in progress.
     ops: BTreeMap<OpId, Op>,
     next_op: u64,
@@ -118,7 +121,7 @@ checkpointed! {
         1 record, 2 unconfirmed, 3 assignments, 4 lease_end, 5 sequence, 6 acknowledged, 7 outstanding,
         8 heartbeat_at, 9 heartbeat_every, 10 heartbeat_sent, 11 kill_grace, 12 urgent, 13 woken_up,
         14 leader, 15 last_contact, 16 served, 17 tried, 18 redirects, 19 vms, 20 ops, 21 next_op, 22 space,
-        23 volumes, 24 listed, 25 list_at
+        23 volumes, 24 listed, 25 list_at, 26 collected
     });
 }
 
@@ -144,6 +147,7 @@ impl Agent {
             tried: BTreeSet::new(),
             redirects: 0,
             vms: BTreeMap::new(),
+            collected: BTreeMap::new(),
             ops: BTreeMap::new(),
             next_op: process & !0xffff_ffff,
             space: DiskSpace::default(),
@@ -270,6 +274,7 @@ impl Agent {
         let (ended, first_note) = (end.unwrap_or(ctx.now.boot), ctx.out.notes.len());
         ctx.note(Note::LeaseEnded { silent_for: ended.since(self.served.unwrap_or(ended)) });
         self.assignments = Assignments::Expired;
+        self.collect_current_specs();
         for local in self.vms.values_mut() {
             // The first list may still show a run of an earlier process, as it was before the freeze.
             local.was_frozen = local.run().is_some() || !self.listed;
@@ -349,6 +354,7 @@ impl Agent {
             level: ctx.me.config.feature_level,
             is_low_on_space: self.space.is_low,
             volumes: self.volumes.news(),
+            collected: (ctx.level() >= Level::SPEC_PARTS).then(|| self.collected.keys().copied().collect()),
         };
         ctx.send(to, Body::Heartbeat(beat));
     }
@@ -485,18 +491,10 @@ impl Agent {
         self.tried.clear();
         self.replace_members(ack.members, ack.revision, ctx);
         self.wake_lost_host(ack.wake, ctx);
-        let has_spec = |new: &Assignment| {
-            let old = self.vms.get(&new.run.vm).and_then(LocalVm::assignment);
-            new.spec.is_some()
-                || old.is_some_and(|old| (old.run, old.generation) == (new.run, new.generation))
-        };
-        if !ack.assignments.iter().flatten().all(has_spec) {
-            // Another answer has removed the VM since the heartbeat. The next one gets the spec.
-            return ctx.hit(Probe::AckWithoutAssignments);
-        }
-        match ack.assignments {
+        match ack.assignments.and_then(|assignments| self.with_specs(assignments)) {
             Some(assignments) => self.assign(ack.revision, assignments, ctx),
             None if self.assignments != Assignments::Current => return ctx.hit(Probe::AckWithoutAssignments),
+            // The assignments may be outdated. But their lease has never ended, so the host was not lost.
             None => {}
         }
         self.lease_end = Some(self.lease_end.map_or(lease_end, |end| end.max(lease_end)));

@@ -71,7 +71,7 @@ message!(SnapshotChunk { 1 message, 2 offset, 3 len, 4 crc as fixed, 5 data });
 message!(Nonce { 1 process, 2 sequence });
 message!(Heartbeat {
     1 nonce, 2 sent, 3 assignments_revision, 4 reports, 5 urgent, 6 acknowledged, 7 level as level,
-    8 is_low_on_space, 9 volumes
+    8 is_low_on_space, 9 volumes, 10 collected as present
 });
 message!(HeartbeatAck {
     1 nonce, 2 sent, 3 ttl, 4 revision, 5 assignments as assignments, 6 members, 7 level as nonzero,

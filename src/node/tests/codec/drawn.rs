@@ -484,6 +484,7 @@ fn heartbeat() -> impl Strategy<Value = Heartbeat> {
         level: level(),
         is_low_on_space: any::<bool>(),
         volumes: option(volume_list()),
+        collected: option(vec((run(), generation()), 0..3)),
     })
 }
 

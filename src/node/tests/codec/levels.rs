@@ -207,6 +207,7 @@ fn heartbeat(level: Level) -> Heartbeat {
         level,
         is_low_on_space: false,
         volumes: None,
+        collected: (level > Level::FIRST).then(Vec::new),
     }
 }
 

@@ -352,18 +352,6 @@ fn assignment_without_a_spec_keeps_the_one_before() {
 }
 
 #[test]
-fn lease_does_not_count_if_it_comes_without_a_spec_that_the_agent_lacks() {
-    for unknown in [to_run(2, 1), to_run(1, 2), at_generation(7, to_run(1, 1))] {
-        let mut agent = TestAgent::running(to_run(1, 1));
-        agent.run(SECOND);
-        let before = (agent.lease_end(), agent.revision());
-        agent.assign(vec![Assignment { spec: None, ..unknown }]);
-        assert_eq!((agent.lease_end(), agent.revision()), before);
-        agent.expect_probe(Probe::AckWithoutAssignments);
-    }
-}
-
-#[test]
 fn restarts_are_still_counted_after_the_lease_has_ended() {
     let mut agent = TestAgent::running(to_run(1, 1));
     agent.vm_exits(run(1, 1), Exit::Crashed, "").run(SECOND).complete(Ok(Done::Started));

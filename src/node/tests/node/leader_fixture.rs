@@ -340,6 +340,7 @@ impl TestLeader {
             level: Level::NEWEST,
             is_low_on_space: false,
             volumes: None,
+            collected: Some(Vec::new()),
         }
     }
 

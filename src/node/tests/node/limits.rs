@@ -171,6 +171,7 @@ fn assignments_and_reports_of_a_full_host_can_be_sent() {
         level: Level::NEWEST,
         is_low_on_space: true,
         volumes: None,
+        collected: Some(Vec::new()),
     };
     let each = len(Body::HeartbeatAck(Box::new(ack))).max(len(Body::Heartbeat(beat)));
     assert!(each < Vm::HOST_BYTES_MIN, "{each} bytes for one VM");

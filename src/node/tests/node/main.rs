@@ -43,6 +43,7 @@ mod reports;
 mod rollouts;
 mod scheduler;
 mod shutdown;
+mod spec_parts;
 mod stale_commands;
 mod state_fixture;
 mod transcripts;

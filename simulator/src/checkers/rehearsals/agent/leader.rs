@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_node::hypervisor::{Run, VmReport};
-use blixard_node::ids::{Epoch, NodeId, Revision, VmId};
+use blixard_node::ids::{Epoch, Generation, NodeId, Revision, VmId};
 use blixard_node::level::Level;
 use blixard_node::message::{Assignment, Body, Heartbeat, HeartbeatAck};
 use blixard_node::rng::Rng;
@@ -12,7 +12,7 @@ use blixard_node::spec::{
     FailoverPolicy, HealthCheck, Isolation, Phase, Resources, RestartPolicy, VmName, VmSpec, Wanted,
 };
 
-use super::super::{MEMBERS, Verdict, assignment, message};
+use super::super::{MEMBERS, Verdict, assignment, message, rules};
 use super::vm::Vm;
 use super::{Play, any, secs};
 
@@ -177,12 +177,23 @@ impl Play<'_> {
             return Ok(());
         }
         self.record(beat);
-        let assignments = (beat.assignments_revision.0 != self.revision).then(|| {
-            self.vms.iter_mut().for_each(|vm| vm.tell(now));
+        let collected = beat.collected.as_deref().unwrap_or_default();
+        let has_lost_part = self.host.part.drain(..).any(|sent| !collected.contains(&sent));
+        rules(&[(has_lost_part, "forgets the specs of a part")])?;
+        let is_behind = beat.assignments_revision.0 != self.revision;
+        let mut assignments: Option<Vec<_>> = is_behind.then(|| {
             let plans = self.vms.iter().filter(|vm| vm.is_placed).map(|vm| &vm.plan);
-            plans.map(|plan| shortened(plan, if had_lease { &beat.reports } else { &[] })).collect()
+            plans
+                .map(|plan| shortened(plan, if had_lease { &beat.reports } else { &[] }, collected))
+                .collect()
         });
-        self.host.lease = self.host.lease.max(Some(beat.sent + self.ttl));
+        let is_part = assignments.as_mut().is_some_and(|all| self.make_part(all, beat));
+        if is_behind && !is_part {
+            self.vms.iter_mut().for_each(|vm| vm.tell(now));
+        }
+        if had_lease || !is_part {
+            self.host.lease = self.host.lease.max(Some(beat.sent + self.ttl));
+        }
         (self.host.kill_grace, self.host.was_served) = (self.kill_grace, true);
         let ack = HeartbeatAck {
             nonce: beat.nonce,
@@ -198,10 +209,29 @@ impl Play<'_> {
         };
         self.turn(message(from, Body::HeartbeatAck(Box::new(ack))))
     }
+
+    /// Sometimes leaves out a spec that the host cannot have. Returns whether it did.
+    fn make_part(&mut self, assignments: &mut [Assignment], beat: &Heartbeat) -> bool {
+        let is_new = |plan: &&mut Assignment| {
+            let mut told = self.vms.iter().filter_map(|vm| vm.known.told.as_ref());
+            !told.any(|told| key(told) == key(plan))
+                && !beat.collected.iter().flatten().any(|it| *it == key(plan))
+        };
+        let is_its_turn = beat.nonce.sequence.wrapping_add(self.revision).is_multiple_of(5);
+        let Some(missing) = assignments.iter_mut().find(is_new).filter(|_| is_its_turn) else { return false };
+        missing.spec = None;
+        self.host.part = assignments.iter().filter(|sent| sent.spec.is_some()).map(key).collect();
+        true
+    }
+}
+
+fn key(assignment: &Assignment) -> (Run, Generation) {
+    (assignment.run, assignment.generation)
 }
 
 /// Leaves out a spec that the host has.
-fn shortened(plan: &Assignment, reports: &[VmReport]) -> Assignment {
-    let has_it = reports.iter().any(|report| (report.run, report.generation) == (plan.run, plan.generation));
+fn shortened(plan: &Assignment, reports: &[VmReport], collected: &[(Run, Generation)]) -> Assignment {
+    let has_it = collected.contains(&key(plan))
+        || reports.iter().any(|report| (report.run, report.generation) == key(plan));
     Assignment { spec: plan.spec.clone().filter(|spec| !has_it || !spec.secrets.is_empty()), ..plan.clone() }
 }

@@ -11,8 +11,8 @@ mod leader;
 mod orders;
 mod vm;
 
-use blixard_node::hypervisor::{Done, HypervisorError, VmEvent};
-use blixard_node::ids::{NodeId, OpId};
+use blixard_node::hypervisor::{Done, HypervisorError, Run, VmEvent};
+use blixard_node::ids::{Generation, NodeId, OpId};
 use blixard_node::input::Input;
 use blixard_node::message::Heartbeat;
 use blixard_node::rng::Rng;
@@ -73,6 +73,8 @@ struct Host {
     must_watch: bool,
     kill_grace: Duration,
     was_served: bool,
+    /// The specs of the last answer, if that was only a part.
+    part: Vec<(Run, Generation)>,
     /// The room for volumes in the last measurement.
     room: Option<Room>,
     is_low: bool,

@@ -86,6 +86,8 @@ impl Workers {
             level: worker.level,
             is_low_on_space: worker.is_low_on_space,
             volumes: (worker.nonce.sequence == 1 || rng.ratio(1, 8)).then(|| volumes(rng)),
+            // Parts would make the answers depend on the time.
+            collected: None,
         })
     }
 

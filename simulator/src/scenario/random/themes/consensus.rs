@@ -251,6 +251,18 @@ pub(super) fn slow_hosts(scenario: &mut Scenario, rng: &mut Rng) {
     scenario.process.bytes_per_second = rng.between(1_000_000, 2_000_000);
 }
 
+/// Outages of hosts whose specs take longer than a lease to pass the leader's link.
+pub(super) fn slow_links(scenario: &mut Scenario, rng: &mut Rng) {
+    slow_hosts(scenario, rng);
+    (scenario.disk.bytes_per_second, scenario.process.bytes_per_second) = (0, 0);
+    (scenario.cluster.workers, scenario.workload.operations_per_second) = (rng.between(1, 5), 2);
+    scenario.network.bytes_per_second = rng.between(500_000, 2_000_000);
+    let (late, lasts) = (Spread::millis(15_000, 50_000), Spread::millis(500, 8_000));
+    for kind in [FaultKind::CrashAll, FaultKind::Crash, FaultKind::Isolate] {
+        repeat(scenario, kind, late, lasts, Among::Any);
+    }
+}
+
 /// Voters that fall behind all the time, some with entries that were never committed. Snapshots are written and
 /// sent in many parts, so several of them overlap.
 pub(super) fn snapshots(scenario: &mut Scenario, rng: &mut Rng) {

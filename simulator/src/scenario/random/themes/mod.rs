@@ -29,7 +29,7 @@ const THEMES: [Theme; 51] = [
     consensus::exchanges,
     consensus::late_reads,
     consensus::slow_hosts,
-    consensus::slow_hosts,
+    consensus::slow_links,
     consensus::storage,
     consensus::storage,
     consensus::snapshots,

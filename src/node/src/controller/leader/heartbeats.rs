@@ -27,6 +27,7 @@ impl Leader<'_> {
         if !leases.record_heartbeat(from, heartbeat, host.assignments_revision, ctx.now.boot) {
             return ctx.hit(Probe::HeartbeatOutOfOrder);
         }
+        leases.confirm_specs(from, heartbeat.acknowledged, &self.state.settings, ctx);
         if host.lost {
             if leases.confirm_contact(from, ctx) {
                 self.propose_task(Task::MarkAvailable(from), Action::MarkHostAvailable { node: from }, ctx);

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::spec_window::{Admission, SpecWindow};
 use crate::config::Settings;
 use crate::context::Context;
 use crate::hypervisor::Run;
@@ -48,6 +49,7 @@ pub(crate) struct PendingHeartbeat {
     received: Time,
     /// The assignments whose specs the host has.
     specs: Vec<(Run, Generation)>,
+    collected: Option<Vec<(Run, Generation)>>,
 }
 
 /// The lease of one host, as this leader knows it.
@@ -88,17 +90,20 @@ pub(crate) struct Leases {
     members_version: u64,
     /// The newest version of the member directory that did more than add a host. It cannot wait.
     urgent_version: u64,
+    window: SpecWindow,
 }
 
 checkpointed! {
-    message!(PendingHeartbeat { 1 nonce, 2 sent, 3 assignments_revision, 4 level, 5 received, 6 specs });
+    message!(PendingHeartbeat {
+        1 nonce, 2 sent, 3 assignments_revision, 4 level, 5 received, 6 specs, 7 collected as present
+    });
     message!(Lease {
         1 granted, 2 last_heartbeat, 3 called_at, 4 newest, 5 pending, 6 unacknowledged, 7 receives_answers,
         8 members_version, 9 members_sent, 10 members_before
     });
     message!(Leases {
         1 hosts, 2 answer_at, 3 check_at, 4 elected, 5 length_set, 6 members_version, 7 urgent_version,
-        8 is_overdue
+        8 is_overdue, 9 window
     });
 }
 
@@ -134,6 +139,7 @@ impl Leases {
             length_set: elected,
             members_version: 1,
             urgent_version: 1,
+            window: SpecWindow::new(),
         }
     }
 
@@ -172,6 +178,7 @@ impl Leases {
 
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.hosts.remove(&node);
+        self.window.forget(node);
     }
 
     pub(crate) fn last_heartbeat(&self, node: NodeId) -> Option<Time> {
@@ -252,11 +259,33 @@ impl Leases {
         let keeps_specs = level >= Level::KEPT_SPECS;
         let kept = heartbeat.reports.iter().filter(|_| keeps_specs);
         let specs = kept.map(|report| (report.run, report.generation)).collect();
-        lease.pending =
-            Some(PendingHeartbeat { nonce, sent, assignments_revision, level, received: now, specs });
+        let collected = heartbeat.collected.clone();
+        lease.pending = Some(PendingHeartbeat {
+            nonce,
+            sent,
+            assignments_revision,
+            level,
+            received: now,
+            specs,
+            collected,
+        });
+        if is_new {
+            self.window.forget(node);
+        }
         let at = if urgent || assignments_revision < assigned { now } else { now + GATHER };
         self.answer_at = Some(self.answer_at.map_or(at, |earlier| earlier.min(at)));
         true
+    }
+
+    /// Makes room for further specs, if the host has confirmed some.
+    pub(crate) fn confirm_specs(
+        &mut self,
+        node: NodeId,
+        acknowledged: u64,
+        settings: &Settings,
+        ctx: &mut Context<'_>,
+    ) {
+        self.window.confirm(node, acknowledged, settings.lease_ttl, ctx);
     }
 
     /// Takes all pending heartbeats, to be answered when a confirmation that begins now has
@@ -286,14 +315,24 @@ impl Leases {
         let Some(host) = state.hosts.get(&node).filter(|host| !host.lost) else {
             return ctx.hit(Probe::LostBeforeGrant);
         };
-        let PendingHeartbeat { nonce, sent, assignments_revision, level, received, ref specs } = *heartbeat;
+        let PendingHeartbeat { nonce, sent, assignments_revision, level, received, .. } = *heartbeat;
         if state.is_below_level(level) {
             return refuse_level(node, (nonce, sent), state.level, ctx);
         }
-        let assignments =
-            (assignments_revision < host.assignments_revision).then(|| assignments(state, node, specs, ctx));
+        let mut assignments = (assignments_revision < host.assignments_revision)
+            .then(|| assignments(state, node, heartbeat, ctx));
         let now = ctx.now.boot;
         let ttl = state.settings.lease_ttl;
+        let takes_parts =
+            heartbeat.collected.is_some() && ctx.level() >= Level::SPEC_PARTS && node != ctx.id();
+        if let Some(all) = assignments.as_mut().filter(|_| takes_parts) {
+            match self.window.admit((node, nonce.sequence), all, ttl, ctx) {
+                Admission::Send => {}
+                Admission::Wait => assignments = None,
+                Admission::Skip => return,
+            }
+        }
+        assignments.iter_mut().for_each(|all| open_secrets(state, all, ctx));
         let one_way = lease.unacknowledged.is_some_and(|(_, since)| now.since(since) > ttl);
         lease.unacknowledged.get_or_insert((nonce.sequence, now));
         if one_way {
@@ -396,6 +435,7 @@ impl Leases {
             lease.pending = None;
             lease.receives_answers = false;
         }
+        self.window.forget(node);
     }
 
     /// The state now says that a lost host is available again.
@@ -409,24 +449,34 @@ impl Leases {
 /// The assignments of a host that has some of the specs. A host with many large VMs would otherwise get
 /// megabytes for each change.
 ///
-/// Only here does the leader open secrets. Those whose key is lost stay sealed, and their VMs cannot
-/// start. The key may have been found since the host got the spec, so specs with secrets are always sent.
+/// The key for secrets may have been found since the host got a spec, so specs with secrets are sent for each change.
 fn assignments(
     state: &State,
     node: NodeId,
-    specs: &[(Run, Generation)],
+    heartbeat: &PendingHeartbeat,
     ctx: &mut Context<'_>,
 ) -> Vec<Assignment> {
     let mut assignments = state.assignments(node);
-    let specs: BTreeSet<_> = specs.iter().copied().collect();
-    let has_secrets =
-        |assignment: &Assignment| assignment.spec.as_ref().is_some_and(|spec| !spec.secrets.is_empty());
+    let specs: BTreeSet<_> = heartbeat.specs.iter().copied().collect();
+    let collected = heartbeat.collected.iter().flatten().filter(|_| ctx.level() >= Level::SPEC_PARTS);
+    let collected: BTreeSet<_> = collected.copied().collect();
     for assignment in &mut assignments {
         if !has_secrets(assignment) && specs.contains(&(assignment.run, assignment.generation)) {
             ctx.hit(Probe::SpecNotSentAgain);
             assignment.spec = None;
+        } else if collected.contains(&(assignment.run, assignment.generation)) {
+            assignment.spec = None;
         }
     }
+    assignments
+}
+
+fn has_secrets(assignment: &Assignment) -> bool {
+    assignment.spec.as_ref().is_some_and(|spec| !spec.secrets.is_empty())
+}
+
+/// Only here does the leader open secrets. Those whose key is lost stay sealed, and their VMs cannot start.
+fn open_secrets(state: &State, assignments: &mut [Assignment], ctx: &mut Context<'_>) {
     let me = ctx.id();
     // Nobody needs secrets to remove the data of a VM.
     let mut needy =
@@ -439,11 +489,10 @@ fn assignments(
             };
             needy.filter_map(open).collect()
         });
-        for Assignment { name, spec, .. } in &mut assignments {
+        for Assignment { name, spec, .. } in assignments {
             *spec = spec.take().map(|spec| spec.with_secrets(|_| opened.remove(name)));
         }
     }
-    assignments
 }
 
 /// Tells a host that its version is too old for the cluster.

@@ -19,6 +19,7 @@ mod leader_state;
 mod leases;
 mod maintenance;
 mod replicas;
+mod spec_window;
 mod stops;
 mod survey;
 mod voters;

@@ -375,6 +375,7 @@ impl Cluster {
             level: node.level(),
             is_low_on_space: false,
             volumes: None,
+            collected: Some(Vec::new()),
         }
     }
 

@@ -145,6 +145,7 @@ fn heartbeat(sequence: u64) -> Heartbeat {
         level: Level::NEWEST,
         is_low_on_space: false,
         volumes: None,
+        collected: Some(Vec::new()),
     }
 }
 

@@ -12,7 +12,7 @@ use blixard_sim::scenario::{Outcome, Scenario};
 use crate::{load, load_all, root};
 
 /// Scenario, seed, and the bug that was found.
-const FOUND: [(&str, u64, &str); 22] = [
+const FOUND: [(&str, u64, &str); 23] = [
     ("hypervisor", 16, "two leaders in a term: the commit index of a membership change was not durable"),
     ("hypervisor", 41, "the same"),
     ("everything", 50, "the same"),
@@ -35,6 +35,7 @@ const FOUND: [(&str, u64, &str); 22] = [
     ("everything", 57, "no recovery, until the commit index was durable"),
     ("leases", 17, "an agent without a leader never asked the members that knew the leader"),
     ("churn", 10_520, "simulator: a removed member lost its disk while it still voted"),
+    ("slow-links", 211, "simulator: a checker took a part with secrets for too small"),
 ];
 
 fn holds(scenario: &Scenario, seed: u64, found: &str) {

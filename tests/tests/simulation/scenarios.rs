@@ -85,6 +85,7 @@ scenarios! {
     rehearsals = "rehearsals",
     rollouts = "rollouts",
     slow_hosts = "slow-hosts",
+    slow_links = "slow-links",
     strangers = "strangers",
     turnover = "turnover",
     volume_moves = "volume-moves",

@@ -23,7 +23,7 @@ use crate::checkers::model::limits;
 const GATHER_MAX: Duration = Duration::from_millis(150);
 /// Up to so many bytes of specs, a leader must neither split nor delay an answer.
 const PART_MIN: u64 = 64 << 10;
-/// Each assignment and each spec counts so many bytes more.
+/// Each assignment, spec and secret counts so many bytes more.
 const FIELDS_BYTES: u64 = 64;
 
 #[derive(Debug, Default)]
@@ -119,7 +119,7 @@ impl Rule for Service {
 
 fn spec_bytes(assignments: &[Assignment]) -> u64 {
     let specs = assignments.iter().filter_map(|told| told.spec.as_ref());
-    specs.map(|spec| limits::size(spec) + FIELDS_BYTES).sum()
+    specs.map(|spec| limits::size(spec) + FIELDS_BYTES * (1 + spec.secrets.names().count() as u64)).sum()
 }
 
 impl Service {

@@ -46,7 +46,11 @@ fn answer(leader: &mut TestLeader, host: u64, heartbeat: Heartbeat) -> Option<He
 }
 
 /// The number of specs in the answer to the next heartbeat, if there is an answer.
-fn specs_for(leader: &mut TestLeader, host: u64, next: fn(&mut TestLeader, u64) -> Heartbeat) -> Option<usize> {
+fn specs_for(
+    leader: &mut TestLeader,
+    host: u64,
+    next: fn(&mut TestLeader, u64) -> Heartbeat,
+) -> Option<usize> {
     let heartbeat = next(leader, host);
     answer(leader, host, heartbeat).map(|ack| specs_in(&ack).len())
 }

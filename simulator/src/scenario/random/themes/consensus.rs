@@ -255,9 +255,12 @@ pub(super) fn slow_hosts(scenario: &mut Scenario, rng: &mut Rng) {
 pub(super) fn slow_links(scenario: &mut Scenario, rng: &mut Rng) {
     slow_hosts(scenario, rng);
     (scenario.disk.bytes_per_second, scenario.process.bytes_per_second) = (0, 0);
-    (scenario.cluster.workers, scenario.workload.operations_per_second) = (rng.between(1, 5), 2);
-    scenario.network.bytes_per_second = rng.between(500_000, 2_000_000);
-    let (late, lasts) = (Spread::millis(15_000, 50_000), Spread::millis(500, 8_000));
+    (scenario.cluster.workers, scenario.run.duration) = (rng.between(1, 5), Duration::from_secs(120));
+    let work = &mut scenario.workload;
+    (work.clients, work.operations_per_second, work.vms) = (2, 2, 60);
+    (work.get, work.secrets) = (0, Chance::one_in(4));
+    scenario.network.bytes_per_second = 250_000 << rng.below(3);
+    let (late, lasts) = (Spread::millis(40_000, 110_000), Spread::millis(500, 8_000));
     for kind in [FaultKind::CrashAll, FaultKind::Crash, FaultKind::Isolate] {
         repeat(scenario, kind, late, lasts, Among::Any);
     }

@@ -23,6 +23,8 @@ use crate::scenario::{Scenario, Spread};
 
 /// The time in which the hosts elect a leader and get their leases. Nothing counts before its end.
 const WARM_UP: Duration = Duration::from_secs(5);
+const FIRST_PART_BYTES: u64 = 64 << 10;
+const PARTS_MAX: u64 = 64;
 /// The time at which the real leader takes over, if another one was elected.
 const TRANSFER_AT: Duration = Duration::from_millis(2_500);
 /// The longest time that VMs get to settle after the last fault.
@@ -52,7 +54,8 @@ impl Model {
             (0, self.state.hosts.len() as u64, question.new_hosts.len() as u64);
         // The faults come at any point between two heartbeats.
         let phase = Duration(Rng::new(seed, streams::CLUSTER).below(self.state.settings.lease_ttl.0 / 4));
-        scenario.run.warmup = if live.is_empty() { WARM_UP + phase } else { Duration::ZERO };
+        scenario.run.warmup =
+            if live.is_empty() { WARM_UP + self.time_for_specs() + phase } else { Duration::ZERO };
         (scenario.run.duration, scenario.run.liveness) = (question.length(), SETTLE_MAX);
         let around =
             |time: Duration| Spread { min: Duration((time.0 / 2).max(1)), max: Duration(time.0.max(1) * 2) };
@@ -64,6 +67,13 @@ impl Model {
             World { model: self, question, live, homes, drains, busy_until: 0, outcome: &mut outcome };
         let report = engine::run(scenario, seed, world, None);
         outcome.ok_or_else(|| format!("the simulation with seed {seed} failed: {}", report.verdict()))
+    }
+
+    /// An estimate of the time in which all hosts get their specs. Each part takes two round trips. Parts grow, so
+    /// their number has a limit.
+    fn time_for_specs(&self) -> Duration {
+        let bytes: u64 = self.state.vms.values().map(|vm| vm.spec.size()).sum();
+        Duration((bytes / FIRST_PART_BYTES).min(PARTS_MAX) * (3 * self.round_trip.0 + 2 * self.sync.0))
     }
 
     /// A new host is like the others: it has their hypervisors and pools, and no other labels.

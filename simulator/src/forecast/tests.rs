@@ -18,6 +18,10 @@ const GIB: u64 = 1_024;
 
 /// Three hosts with 16 GiB each. Each VM is its name, its host and its GiB. `db` has a volume.
 fn model(level: Level, vms: &[(&str, u64, u64)]) -> Model {
+    model_with_payloads(level, vms, 0)
+}
+
+fn model_with_payloads(level: Level, vms: &[(&str, u64, u64)], bytes: usize) -> Model {
     let host = |id: u64| {
         let labels = [("hypervisor.qemu".to_owned(), "true".to_owned())].into();
         let spec = HostSpec {
@@ -31,6 +35,7 @@ fn model(level: Level, vms: &[(&str, u64, u64)]) -> Model {
     let vm = |(id, &(name, host, gib)): (u64, &(&str, u64, u64))| {
         let spec = VmSpec {
             local_volume: name == "db",
+            payload: " ".repeat(bytes),
             ..VmSpec::new("qemu", Resources { vcpus: 1, memory_mib: gib * GIB })
         };
         let mut vm = Vm::new(VmId(id), VmName::new(name).unwrap(), Arc::new(spec), WallMs(0));
@@ -66,6 +71,16 @@ fn text(prediction: &Prediction) -> String {
 fn nothing_happens_without_a_fault() {
     let prediction = predicted(&usual(), |_| ());
     assert_eq!((text(&prediction).as_str(), prediction.leaderless_runs), ("", 0));
+}
+
+#[test]
+fn nothing_happens_without_a_fault_although_large_specs_take_seconds_to_arrive() {
+    let names: Vec<_> = (0..48).map(|number| format!("vm-{number}")).collect();
+    let vms: Vec<_> =
+        names.iter().zip((1..=3).cycle()).map(|(name, host)| (name.as_str(), host, 1)).collect();
+    let mut model = model_with_payloads(Level::NEWEST, &vms, 200 << 10);
+    model.round_trip = blixard_node::time::Duration::from_millis(100);
+    assert_eq!(text(&predicted(&model, |_| ())), "");
 }
 
 #[test]

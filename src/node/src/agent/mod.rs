@@ -242,6 +242,7 @@ impl Agent {
         self.write_record(ctx);
         (self.lease_end, self.assignments) = (None, Assignments::Expired);
         self.vms.values_mut().for_each(LocalVm::unassign);
+        self.collected.clear();
         (self.listed, self.list_at) = (false, ctx.now.boot);
     }
 

@@ -107,6 +107,24 @@ fn window_limits_the_answers_to_many_hosts() {
 }
 
 #[test]
+fn lost_part_is_repeated_although_the_window_is_full() {
+    let mut leader = leader_with(&[4, 1, 1, 1, 1, 1, 1, 1, 1, 1]);
+    assert_eq!(specs_for(&mut leader, 2, asking), Some(2));
+    leader.run(SECOND);
+    let last = (3..12).map(|host| specs_for(&mut leader, host, asking)).last();
+    assert_eq!(last, Some(Some(0)), "the window is full");
+    assert_eq!(specs_for(&mut leader, 2, asking_again), Some(2));
+}
+
+#[test]
+fn dead_host_resets_the_window_only_once() {
+    let mut leader = leader_with(&[4, 20]);
+    assert_eq!(specs_for(&mut leader, 2, asking), Some(2));
+    leader.run(SECOND);
+    assert_eq!([(); 3].map(|()| specs_for(&mut leader, 3, asking).unwrap()), [2, 3, 4]);
+}
+
+#[test]
 fn restarted_daemon_does_not_wait_for_the_part_of_its_predecessor() {
     let mut leader = leader_with(&[4]);
     assert_eq!(specs_for(&mut leader, 2, asking), Some(2));

@@ -49,6 +49,8 @@ struct Sent {
 #[derive(Debug)]
 pub(super) struct SpecWindow {
     bytes: u64,
+    /// The time at which a lost answer last reset the window. Older ones do not reset it again.
+    reset_at: Time,
     unconfirmed: BTreeMap<NodeId, Vec<Sent>>,
     /// The hosts that found the window full.
     waiting: BTreeSet<NodeId>,
@@ -56,12 +58,12 @@ pub(super) struct SpecWindow {
 
 checkpointed! {
     message!(Sent { 1 sequence, 2 bytes, 3 at, 4 is_part });
-    message!(SpecWindow { 1 bytes, 2 unconfirmed, 3 waiting });
+    message!(SpecWindow { 1 bytes, 2 reset_at, 3 unconfirmed, 4 waiting });
 }
 
 impl SpecWindow {
     pub(super) fn new() -> Self {
-        Self { bytes: WINDOW_MIN, unconfirmed: BTreeMap::new(), waiting: BTreeSet::new() }
+        Self { bytes: WINDOW_MIN, reset_at: Time(0), unconfirmed: BTreeMap::new(), waiting: BTreeSet::new() }
     }
 
     /// Decides on the answer to heartbeat `sequence`, and removes the specs that do not fit into it.
@@ -77,8 +79,8 @@ impl SpecWindow {
         }
         let now = ctx.now.boot;
         let is_lost = |sent: &Sent| now.since(sent.at).0 >= ttl.0 / TRIES_PER_LEASE;
-        if self.unconfirmed.values().flatten().any(is_lost) {
-            self.bytes = WINDOW_MIN;
+        if self.unconfirmed.values().flatten().any(|sent| is_lost(sent) && sent.at >= self.reset_at) {
+            (self.bytes, self.reset_at) = (WINDOW_MIN, now);
         }
         let in_flight =
             |sent: &Vec<Sent>| sent.iter().filter(|sent| !is_lost(sent)).map(|sent| sent.bytes).sum();
@@ -86,9 +88,11 @@ impl SpecWindow {
             (self.unconfirmed.values().map(in_flight).sum(), self.unconfirmed.get(&node).map(in_flight));
         let share = self.bytes / SHARES;
         let (bytes, is_part) = keep_first_specs(assignments, share);
-        // Long transfers leave half of the window to small changes, and to repetitions.
-        let limit = if is_part && own.is_none() { self.bytes / 2 } else { self.bytes };
-        if all < limit && own.is_none_or(|own| own < share) {
+        // Long transfers leave half of the window to small changes.
+        let fits = all < if is_part { self.bytes / 2 } else { self.bytes };
+        // A repetition never waits for other hosts, because its host gets no lease meanwhile.
+        let is_repetition = own == Some(0);
+        if is_repetition || fits && own.is_none_or(|own| own < share) {
             ctx.hit_if(is_part, Probe::SpecsSentInParts);
             self.unconfirmed.entry(node).or_default().push(Sent { sequence, bytes, at: now, is_part });
             Admission::Send

@@ -169,8 +169,8 @@ pub struct Heartbeat {
     pub is_low_on_space: bool,
     /// All volumes that the host keeps, if the cluster has recorded others.
     pub volumes: Option<VolumeList>,
-    /// The specs that the host has for its next assignments. Absent below [`Level::SPEC_PARTS`]: such a host
-    /// needs all specs in one answer.
+    /// The specs that the host has for its next assignments, and those whose secrets are open. Absent below
+    /// [`Level::SPEC_PARTS`]: such a host needs all specs in one answer.
     pub collected: Option<Vec<(Run, Generation)>>,
 }
 

@@ -355,7 +355,7 @@ impl Agent {
             level: ctx.me.config.feature_level,
             is_low_on_space: self.space.is_low,
             volumes: self.volumes.news(),
-            collected: (ctx.level() >= Level::SPEC_PARTS).then(|| self.collected.keys().copied().collect()),
+            collected: (ctx.level() >= Level::SPEC_PARTS).then(|| self.collected_specs()),
         };
         ctx.send(to, Body::Heartbeat(beat));
     }

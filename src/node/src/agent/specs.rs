@@ -3,9 +3,15 @@
 //! A leader leaves out the specs that the host has, and those that do not fit into one answer. Assignments take
 //! effect only when the host has all their specs. Until then, the earlier assignments stay in force.
 
+use std::sync::Arc;
+
 use super::Agent;
 use super::vm::LocalVm;
+use crate::hypervisor::Run;
+use crate::ids::Generation;
 use crate::message::Assignment;
+use crate::secrets::Secrets;
+use crate::spec::VmSpec;
 
 impl Agent {
     /// Adds the collected specs to the assignments of an answer. If some are still missing, it collects the new
@@ -27,19 +33,29 @@ impl Agent {
         None
     }
 
-    /// Whether the current spec of a VM serves for a new assignment. Specs with secrets always come anew, because
-    /// the leader may have found their key.
+    /// Whether the current spec of a VM serves for a new assignment.
     fn keeps_spec(&self, new: &Assignment) -> bool {
-        self.vms.get(&new.run.vm).and_then(LocalVm::assigned).is_some_and(|(old, spec)| {
-            (old.run, old.generation) == (new.run, new.generation) && spec.secrets.is_empty()
-        })
+        self.vms
+            .get(&new.run.vm)
+            .and_then(lasting_spec)
+            .is_some_and(|(key, _)| key == (new.run, new.generation))
+    }
+
+    /// The specs that the next heartbeat names. Reports name the others, but do not tell whether secrets are open.
+    pub(super) fn collected_specs(&self) -> Vec<(Run, Generation)> {
+        let open = self.vms.values().filter_map(lasting_spec).filter(|(_, spec)| !spec.secrets.is_empty());
+        self.collected.keys().copied().chain(open.map(|(key, _)| key)).collect()
     }
 
     /// Keeps the specs of assignments that are about to be dropped. After an outage, most of them come back.
     pub(super) fn collect_current_specs(&mut self) {
-        let current = self.vms.values().filter_map(LocalVm::assigned);
-        for (assigned, spec) in current.filter(|(_, spec)| spec.secrets.is_empty()) {
-            self.collected.insert((assigned.run, assigned.generation), spec.clone());
-        }
+        let current = self.vms.values().filter_map(lasting_spec);
+        self.collected.extend(current.map(|(key, spec)| (key, spec.clone())));
     }
+}
+
+/// The spec of a VM's assignment, unless its secrets are sealed. The next leader may have their key.
+fn lasting_spec(local: &LocalVm) -> Option<((Run, Generation), &Arc<VmSpec>)> {
+    let (assigned, spec) = local.assigned()?;
+    (!matches!(spec.secrets, Secrets::Sealed { .. })).then_some(((assigned.run, assigned.generation), spec))
 }

@@ -17,6 +17,8 @@ use crate::time::{Duration, Time};
 
 /// A chunk is sent again if it is not acknowledged within this time.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
+/// On a slow link, repetitions would delay the next chunks further. So the wait grows, up to this time.
+const REPEAT_AFTER_MAX: Duration = Duration::from_secs(2);
 /// The transfer is aborted after a chunk was sent this often.
 const TRIES_MAX: u32 = 10;
 /// An incomplete snapshot is dropped after this time without a chunk. It takes memory, and keeps out the
@@ -34,6 +36,9 @@ struct Outgoing {
     offset: u64,
     sent: Time,
     tries: u32,
+    repeat_after: Duration,
+    /// The previous chunk was repeated, and only one copy is acknowledged so far.
+    has_spare_copy: bool,
 }
 
 #[derive(Debug)]
@@ -72,7 +77,7 @@ pub(crate) struct Transfers {
 
 checkpointed! {
     message!(Transfers { 1 outgoing, 2 incoming });
-    message!(Outgoing { 1 message, 2 data, 3 crc, 4 offset, 5 sent, 6 tries });
+    message!(Outgoing { 1 message, 2 data, 3 crc, 4 offset, 5 sent, 6 tries, 7 repeat_after, 8 has_spare_copy });
     // The next chunk decodes the state again.
     message!(Incoming { 1 from, 2 term, 3 index, 4 len, 5 crc, 6 data as byte_vector, 7 written, 8 last_chunk } => {
         let (mut received_crc, decoder) = (crc32fast::Hasher::new(), Ok(StateDecoder::default()));
@@ -102,7 +107,16 @@ impl Transfers {
         }
         ctx.hit_if(self.outgoing.contains_key(&to), Probe::SnapshotSuperseded);
         let crc = crc32fast::hash(&data);
-        let out = Outgoing { message: Box::new(message), data, crc, offset: 0, sent: ctx.now.boot, tries: 0 };
+        let out = Outgoing {
+            message: Box::new(message),
+            data,
+            crc,
+            offset: 0,
+            sent: ctx.now.boot,
+            tries: 0,
+            repeat_after: REPEAT_AFTER,
+            has_spare_copy: false,
+        };
         self.outgoing.insert(to, out);
         self.send_chunk(to, ctx);
     }
@@ -131,7 +145,14 @@ impl Transfers {
         ctx: &mut Context<'_>,
     ) -> bool {
         let Some(out) = self.outgoing.get_mut(&from) else { return false };
-        if index_of(&out.message) != index || out.message.term != term || offset <= out.offset {
+        if index_of(&out.message) != index || out.message.term != term || offset < out.offset {
+            return false;
+        }
+        if offset == out.offset {
+            if std::mem::take(&mut out.has_spare_copy) {
+                // Both copies have arrived, so the first one was late and not lost.
+                out.repeat_after = (out.repeat_after + out.repeat_after).min(REPEAT_AFTER_MAX);
+            }
             return false;
         }
         if offset >= out.data.len() as u64 {
@@ -139,6 +160,7 @@ impl Transfers {
             return true;
         }
         out.offset = offset;
+        out.has_spare_copy = out.tries > 1;
         out.tries = 0;
         self.send_chunk(from, ctx);
         false
@@ -227,7 +249,7 @@ impl Transfers {
 
     /// Sends unacknowledged chunks again. Returns the members to which the transfer was aborted.
     pub(crate) fn repeat_late(&mut self, ctx: &mut Context<'_>) -> Vec<NodeId> {
-        let due = |out: &Outgoing| out.sent + REPEAT_AFTER <= ctx.now.boot;
+        let due = |out: &Outgoing| out.sent + out.repeat_after <= ctx.now.boot;
         let late: Vec<_> = self.outgoing.iter().filter(|(_, out)| due(out)).map(|(to, _)| *to).collect();
         let mut abandoned = Vec::new();
         for to in late {
@@ -244,7 +266,7 @@ impl Transfers {
     }
 
     pub(crate) fn next_repeat(&self) -> Option<Time> {
-        self.outgoing.values().map(|out| out.sent + REPEAT_AFTER).min()
+        self.outgoing.values().map(|out| out.sent + out.repeat_after).min()
     }
 
     /// Whether a checkpoint would take too long. It leaves out a snapshot from before `term`, or up to `applied`.

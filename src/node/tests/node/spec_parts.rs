@@ -211,7 +211,7 @@ fn host_keeps_its_specs_when_its_lease_ends() {
 
 /// Otherwise a host would never get the open secrets of VMs beyond the first part.
 #[test]
-fn host_waits_for_a_spec_with_secrets_although_it_has_one() {
+fn host_waits_for_a_spec_whose_secrets_are_sealed() {
     let secrets = Secrets::Sealed { names: vec!["key".into()], key: 1, sealed: Sealed::default() };
     let sealed = Assignment { spec: Some(Arc::new(VmSpec { secrets, ..spec() })), ..to_run(1, 1) };
     let mut agent = TestAgent::with_lease();
@@ -219,4 +219,15 @@ fn host_waits_for_a_spec_with_secrets_although_it_has_one() {
     answer_with(&mut agent, vec![without_spec(sealed)]);
     assert_eq!(agent.revision(), revision);
     assert_eq!(agent.run(TTL + AT_ONCE).last_heartbeat().collected, Some(Vec::new()));
+}
+
+#[test]
+fn host_needs_open_secrets_only_once() {
+    let secrets = Secrets::Open([("key".into(), vec![1].into())].into());
+    let open = Assignment { spec: Some(Arc::new(VmSpec { secrets, ..spec() })), ..to_run(1, 1) };
+    let (mut agent, named) = (TestAgent::running(open.clone()), Some(vec![(run(1, 1), Generation(1))]));
+    assert_eq!(agent.last_heartbeat().collected, named);
+    answer_with(&mut agent, vec![without_spec(open)]);
+    assert_eq!(agent.revision(), Revision(100));
+    assert_eq!(agent.run(TTL + AT_ONCE).last_heartbeat().collected, named);
 }

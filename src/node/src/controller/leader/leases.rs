@@ -449,7 +449,7 @@ impl Leases {
 /// The assignments of a host that has some of the specs. A host with many large VMs would otherwise get
 /// megabytes for each change.
 ///
-/// The key for secrets may have been found since the host got a spec, so specs with secrets are sent for each change.
+/// The key for secrets may have been found since the host got a spec, so a report does not count for a spec with secrets.
 fn assignments(
     state: &State,
     node: NodeId,

@@ -160,6 +160,26 @@ fn unacknowledged_chunk_is_repeated_until_the_transfer_is_aborted() {
     assert_eq!(sender.repeat_late(), (vec![], vec![]), "a node that stepped down sends nothing");
 }
 
+#[test]
+fn wait_doubles_only_if_a_chunk_was_repeated_needlessly() {
+    let mut sender = Sender::new();
+    sender.begin(10, 5, 40);
+    let mut offset = 0;
+    let steps = [(false, 2), (true, 1), (true, 3), (true, 2), (true, 2)];
+    let waits = steps.map(|(is_repeated, acknowledgements)| {
+        if is_repeated {
+            sender.now = sender.transfers.next_repeat().unwrap();
+            assert_eq!(sender.repeat_late(), (vec![], vec![(10, offset)]));
+        }
+        offset += 4;
+        for _ in 0..acknowledgements {
+            sender.acknowledge(10, 5, offset);
+        }
+        sender.transfers.next_repeat().unwrap().since(sender.now).as_millis()
+    });
+    assert_eq!(waits, [500, 500, 1_000, 2_000, 2_000]);
+}
+
 /// Receives chunks of the snapshot with index 10 and term 5, after `change`. Returns the complete
 /// snapshots and the acknowledged offsets.
 fn received(change: impl Fn(&mut SnapshotChunk, usize), offsets: &[u64]) -> (Vec<Bytes>, Vec<u64>) {

@@ -9,7 +9,7 @@ use blixard_node::key::Credentials;
 use blixard_node::message::{Body, Message};
 use blixard_node::time::Time;
 
-use super::transfers::REPEAT_MAX;
+use super::transfers::Pace;
 use super::{Finding, Rule, Turn};
 use crate::backends::raft_types::{APPEND, APPEND_RESPONSE, HEARTBEAT_RESPONSE, type_of};
 
@@ -19,12 +19,16 @@ pub(super) struct Followers {
     matched: BTreeMap<NodeId, u64>,
     /// The time of the last chunk for each host.
     chunks: BTreeMap<NodeId, Time>,
+    paces: BTreeMap<NodeId, Pace>,
     answers: Vec<(Message, Credentials)>,
 }
 
 impl Rule for Followers {
     fn input(&mut self, _: Time, input: &Input) {
         let Input::Deliver(message, credentials) = input else { return };
+        if let Body::SnapshotAck { index, offset, .. } = message.body {
+            self.paces.entry(message.from).or_default().acknowledged(index, offset);
+        }
         let Body::Raft(raft) = &message.body else { return };
         match type_of(message).filter(|_| raft.term == self.term) {
             Some(APPEND_RESPONSE) if !raft.reject => {
@@ -62,8 +66,9 @@ impl Rule for Followers {
 
 impl Followers {
     fn waits(&self, turn: &Turn<'_>, node: NodeId) -> bool {
+        let repeat_max = self.paces.get(&node).copied().unwrap_or_default().repeat_max();
         self.matched.get(&node).is_none_or(|index| *index < turn.node.consensus().last_index)
-            && self.chunks.get(&node).is_none_or(|sent| *sent + REPEAT_MAX < turn.now)
+            && self.chunks.get(&node).is_none_or(|sent| *sent + repeat_max < turn.now)
             && !turn.sent.iter().any(|sent| sent.to == node && type_of(&sent.message) == Some(APPEND))
     }
 }

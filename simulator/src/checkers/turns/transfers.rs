@@ -14,7 +14,9 @@ use super::{Finding, Rule, Turn};
 /// The number of tries for one chunk, after which the leader gives the transfer up.
 const TRIES_MAX: u32 = 10;
 /// The longest time between two tries.
-pub(super) const REPEAT_MAX: Duration = Duration::from_millis(550);
+const REPEAT_MAX: Duration = Duration::from_millis(550);
+/// The same, after two copies of a chunk have arrived.
+const SLOW_REPEAT_MAX: Duration = Duration::from_millis(2_050);
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
@@ -31,6 +33,25 @@ struct Chunk {
     end: u64,
     sent: Time,
     tries: u32,
+    pace: Pace,
+}
+
+/// The acknowledgements of a transfer. One without progress may show a slow link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pace {
+    newest: (u64, u64),
+    is_slow: bool,
+}
+
+impl Pace {
+    pub(super) fn acknowledged(&mut self, index: u64, offset: u64) {
+        self.is_slow |= offset > 0 && (index, offset) <= self.newest;
+        self.newest = self.newest.max((index, offset));
+    }
+
+    pub(super) fn repeat_max(self) -> Duration {
+        if self.is_slow { SLOW_REPEAT_MAX } else { REPEAT_MAX }
+    }
 }
 
 impl Rule for Transfers {
@@ -59,15 +80,16 @@ impl Rule for Transfers {
             if old.as_ref().is_some_and(|old| offset < old.offset && old.tries < TRIES_MAX) {
                 return turn.wrong("work", format!("went back in the snapshot for host {}", sent.to.0));
             }
+            let pace = old.as_ref().map(|old| old.pace).unwrap_or_default();
             let tries = old.filter(|old| old.offset == offset).map_or(1, |old| old.tries + 1);
             // After the last acknowledgement, the chunk is either a late repetition or begins another transfer.
             let tries = if complete.contains(&sent.to) { TRIES_MAX } else { tries };
             let end = offset + chunk.data.len() as u64;
-            self.open.insert(sent.to, Chunk { snapshot, offset, end, sent: turn.now, tries });
+            self.open.insert(sent.to, Chunk { snapshot, offset, end, sent: turn.now, tries, pace });
             due.remove(&sent.to);
         }
         let is_late = |chunk: &Chunk| {
-            let next = chunk.sent + REPEAT_MAX;
+            let next = chunk.sent + chunk.pace.repeat_max();
             chunk.tries < TRIES_MAX && (next < turn.now || turn.sleeps_past(next))
         };
         match self
@@ -89,8 +111,9 @@ impl Transfers {
             let Message { from, body: Body::SnapshotAck { index, term, offset }, .. } = message else {
                 continue;
             };
-            let is_meant = |open: &&Chunk| (open.snapshot.0, turn.node.consensus().term) == (index, term);
-            let Some(open) = self.open.get(&from).filter(is_meant) else { continue };
+            let is_meant = |open: &&mut Chunk| (open.snapshot.0, turn.node.consensus().term) == (index, term);
+            let Some(open) = self.open.get_mut(&from).filter(is_meant) else { continue };
+            open.pace.acknowledged(index, offset);
             let is_accepted = turn.accepts(&message, &credentials);
             if offset >= open.snapshot.1 {
                 if is_accepted {

@@ -36,7 +36,7 @@ struct Chunk {
     pace: Pace,
 }
 
-/// The acknowledgements of a transfer. One without progress may show a slow link.
+/// The acknowledgements of a transfer. A repeated acknowledgement may show a slow link.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
     newest: (u64, u64),

@@ -16,7 +16,7 @@ use crate::time::{Duration, Time};
 
 const WINDOW_MIN: u64 = 256 << 10;
 const WINDOW_MAX: u64 = 16 << 20;
-/// One host gets this fraction of the window.
+/// A host gets this fraction of the window.
 const SHARES: u64 = 4;
 /// The estimated encoding of an assignment without its spec, and of a spec without its texts, in bytes.
 const FIELDS_BYTES: u64 = 64;
@@ -116,7 +116,7 @@ impl SpecWindow {
             if is_quick && (sent.is_part || !self.waiting.is_empty()) {
                 self.bytes = (self.bytes + sent.bytes).min(WINDOW_MAX);
             }
-            // One host takes the free room, and one the growth.
+            // The first host takes the free room, and the second takes the growth.
             for next in std::iter::from_fn(|| self.waiting.pop_first()).take(2) {
                 ctx.send(next, Body::WakeUp);
             }

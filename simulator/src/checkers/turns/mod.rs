@@ -24,6 +24,7 @@ mod replies;
 mod restarts;
 mod service;
 mod shutdown;
+mod spec_queue;
 mod stale_reads;
 mod stalled;
 mod status;

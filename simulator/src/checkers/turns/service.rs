@@ -11,10 +11,11 @@ use blixard_node::hypervisor::Run;
 use blixard_node::ids::{Generation, NodeId, Revision, Ticket};
 use blixard_node::input::Input;
 use blixard_node::key::Key;
-use blixard_node::message::{Assignment, Body, Nonce};
+use blixard_node::message::{Assignment, Body, HeartbeatAck, Nonce};
 use blixard_node::request::Request;
 use blixard_node::time::{Duration, Time};
 
+use super::spec_queue::SpecQueue;
 use super::{Finding, Rule, Turn};
 use crate::backends::raft_types::HEARTBEAT;
 use crate::checkers::model::limits;
@@ -35,10 +36,11 @@ pub(super) struct Service {
     /// The process of each host that has a lease of this term, and when its next answer is due.
     served: BTreeMap<NodeId, (u64, Option<Time>)>,
     reads: BTreeSet<Ticket>,
-    /// The assignments that hosts have named. Only parts may leave out other specs.
-    reported: BTreeSet<(Run, Generation)>,
+    /// The assignments that each process has named. Only parts may leave out other specs.
+    reported: BTreeMap<u64, BTreeSet<(Run, Generation)>>,
     /// The answers with specs that their hosts have not confirmed, with their bytes.
     unconfirmed: Vec<(NodeId, Nonce, u64)>,
+    queue: SpecQueue,
 }
 
 /// A heartbeat of this turn.
@@ -66,8 +68,10 @@ impl Rule for Service {
         match input {
             Input::Deliver(message, credentials) => {
                 let Body::Heartbeat(heartbeat) = &message.body else { return };
-                self.reported.extend(heartbeat.reports.iter().map(|report| (report.run, report.generation)));
-                self.reported.extend(heartbeat.collected.iter().flatten());
+                let reported = self.reported.entry(heartbeat.nonce.process).or_default();
+                reported.extend(heartbeat.reports.iter().map(|report| (report.run, report.generation)));
+                reported.extend(heartbeat.collected.iter().flatten());
+                self.queue.heartbeat(message.from, heartbeat.nonce, heartbeat.assignments_revision);
                 self.arrived.push(Arrived {
                     from: message.from,
                     key: credentials.key,
@@ -87,6 +91,7 @@ impl Rule for Service {
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
         let arrived = std::mem::take(&mut self.arrived);
         arrived.iter().for_each(|arrived| self.receive(turn, arrived));
+        self.follow_queue(turn)?;
         let excused = self.follow_specs(turn, &arrived);
         if !turn.leads_on {
             (self.is_confirming, self.served, self.reads) = (true, BTreeMap::new(), BTreeSet::new());
@@ -146,6 +151,29 @@ impl Service {
         }
     }
 
+    fn follow_queue(&mut self, turn: &Turn<'_>) -> Result<(), Finding> {
+        if !turn.leads_on {
+            self.queue = SpecQueue::default();
+            return Ok(());
+        }
+        for (to, ack) in turn.acks() {
+            self.queue.answer(turn, to, ack)?;
+            let is_earlier =
+                |sent: &(NodeId, Nonce, u64)| (sent.0, sent.1.process) == (to, ack.nonce.process);
+            if self.lacks_spec(ack) && !self.unconfirmed.iter().any(is_earlier) {
+                self.queue.new_part(to);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an answer leaves out a spec that its host cannot have.
+    fn lacks_spec(&self, ack: &HeartbeatAck) -> bool {
+        let mut short = ack.assignments.iter().flatten().filter(|told| told.spec.is_none());
+        let reported = self.reported.get(&ack.nonce.process);
+        short.any(|told| reported.is_none_or(|all| !all.contains(&(told.run, told.generation))))
+    }
+
     /// Returns the hosts that may get no answer, because many specs were on their way in this turn.
     fn follow_specs(&mut self, turn: &Turn<'_>, arrived: &[Arrived]) -> Vec<NodeId> {
         for sent in turn.sent {
@@ -178,9 +206,8 @@ impl Service {
         };
         let mut has_granted = false;
         for (to, ack) in turn.acks() {
-            let mut short = ack.assignments.iter().flatten().filter(|told| told.spec.is_none());
             let is_part = ack.assignments.as_ref().is_some_and(|all| spec_bytes(all) >= PART_MIN);
-            if !is_part && short.any(|told| !self.reported.contains(&(told.run, told.generation))) {
+            if !is_part && self.lacks_spec(ack) {
                 turn.wrong("leases", format!("left out a spec that host {} cannot have", to.0))?;
             }
             let numbers = self.processes.entry((to, ack.nonce.process)).or_default();

@@ -105,6 +105,8 @@ pub(crate) struct Agent {
     vms: BTreeMap<VmId, LocalVm>,
     /// Specs for the next assignments. The limit for the specs of a host applies to them.
     collected: BTreeMap<(Run, Generation), Arc<VmSpec>>,
+    /// Heartbeats ask for sealed secrets again, until a leader has sent them or shown that it lacks their key.
+    asks_again: bool,
     /// The hypervisor operations in progress.
     ops: BTreeMap<OpId, Op>,
     next_op: u64,
@@ -121,7 +123,7 @@ checkpointed! {
         1 record, 2 unconfirmed, 3 assignments, 4 lease_end, 5 sequence, 6 acknowledged, 7 outstanding,
         8 heartbeat_at, 9 heartbeat_every, 10 heartbeat_sent, 11 kill_grace, 12 urgent, 13 woken_up,
         14 leader, 15 last_contact, 16 served, 17 tried, 18 redirects, 19 vms, 20 ops, 21 next_op, 22 space,
-        23 volumes, 24 listed, 25 list_at, 26 collected
+        23 volumes, 24 listed, 25 list_at, 26 collected, 27 asks_again
     });
 }
 
@@ -148,6 +150,7 @@ impl Agent {
             redirects: 0,
             vms: BTreeMap::new(),
             collected: BTreeMap::new(),
+            asks_again: false,
             ops: BTreeMap::new(),
             next_op: process & !0xffff_ffff,
             space: DiskSpace::default(),
@@ -338,9 +341,12 @@ impl Agent {
         }
         self.outstanding.push_back((self.sequence, now));
         // A leader without the key has sent sealed secrets. The next one may have it.
-        let asks_again = self.sequence.is_multiple_of(HEARTBEATS_PER_LEASE)
+        // If the large answers get lost, small ones must renew the lease.
+        let is_served = self.served.is_some_and(|at| now.since(at).0 < 3 * self.heartbeat_every.0);
+        self.asks_again = (self.asks_again && is_served
+            || self.sequence.is_multiple_of(HEARTBEATS_PER_LEASE))
             && self.vms.values().any(LocalVm::lacks_secrets);
-        let has_assignments = self.assignments == Assignments::Current && !asks_again;
+        let has_assignments = self.assignments == Assignments::Current && !self.asks_again;
         let beat = Heartbeat {
             nonce: Nonce { process: ctx.me.process, sequence: self.sequence },
             sent: now,

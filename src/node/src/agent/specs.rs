@@ -18,11 +18,13 @@ impl Agent {
     /// ones instead, and asks for more.
     pub(super) fn with_specs(&mut self, mut assignments: Vec<Assignment>) -> Option<Vec<Assignment>> {
         let has_new_specs = assignments.iter().any(|new| new.spec.is_some());
+        self.asks_again &= !assignments.iter().filter_map(|new| new.spec.as_deref()).any(is_sealed);
         let mut collected = std::mem::take(&mut self.collected);
         for new in assignments.iter_mut().filter(|new| new.spec.is_none()) {
             new.spec = collected.remove(&(new.run, new.generation));
         }
         if assignments.iter().all(|new| new.spec.is_some() || self.keeps_spec(new)) {
+            self.asks_again = false;
             return Some(assignments);
         }
         let entry = |new: Assignment| Some(((new.run, new.generation), new.spec?));
@@ -57,5 +59,9 @@ impl Agent {
 /// The spec of a VM's assignment, unless its secrets are sealed. The next leader may have their key.
 fn lasting_spec(local: &LocalVm) -> Option<((Run, Generation), &Arc<VmSpec>)> {
     let (assigned, spec) = local.assigned()?;
-    (!matches!(spec.secrets, Secrets::Sealed { .. })).then_some(((assigned.run, assigned.generation), spec))
+    (!is_sealed(spec)).then_some(((assigned.run, assigned.generation), spec))
+}
+
+fn is_sealed(spec: &VmSpec) -> bool {
+    matches!(spec.secrets, Secrets::Sealed { .. })
 }

@@ -11,13 +11,22 @@ fn large() -> VmSpec {
     VmSpec { payload: "x".repeat(32 << 10), ..sized(1, 1) }
 }
 
+/// Such a spec fills the first window.
+fn largest() -> VmSpec {
+    VmSpec { payload: "x".repeat(256 << 10), ..sized(1, 1) }
+}
+
 /// A leader whose hosts from 2 on have these numbers of large VMs.
 fn leader_with(counts: &[usize]) -> TestLeader {
-    let mut setup = Setup::new(&[1], counts.len() as u64 + 1);
-    for (host, count) in (2..).zip(counts) {
+    leader_with_specs(&counts.iter().map(|count| (*count, large())).collect::<Vec<_>>())
+}
+
+fn leader_with_specs(hosts: &[(usize, VmSpec)]) -> TestLeader {
+    let mut setup = Setup::new(&[1], hosts.len() as u64 + 1);
+    for (host, (count, spec)) in (2..).zip(hosts) {
         setup.host(host).spec.capacity.vcpus = 1_000;
         for number in 0..*count {
-            setup.vm(&format!("vm-{host}-{number}"), large(), Some(host));
+            setup.vm(&format!("vm-{host}-{number}"), spec.clone(), Some(host));
         }
     }
     setup.lead()
@@ -90,13 +99,82 @@ fn host_that_finds_the_window_full_gets_a_lease_and_is_woken_up_later() {
     let before = leader.messages_to(4).len();
     leader.receive_heartbeat(2);
     assert_eq!(leader.messages_to(4)[before..], ["wake up"]);
-    assert_eq!(specs_for(&mut leader, 4, asking), Some(3));
+    assert_eq!(specs_for(&mut leader, 4, asking), Some(2));
 }
 
 #[test]
 fn long_transfers_leave_room_for_a_single_vm() {
     let mut leader = leader_with(&[4, 4, 4, 1]);
     assert_eq!([2, 3, 4, 5].map(|host| specs_for(&mut leader, host, asking).unwrap()), [2, 2, 0, 1]);
+}
+
+#[test]
+fn largest_parts_leave_room_for_a_single_vm() {
+    let mut leader = leader_with_specs(&[(4, largest()), (1, large())]);
+    assert_eq!([2, 3].map(|host| specs_for(&mut leader, host, asking)), [Some(1); 2]);
+}
+
+#[test]
+fn slow_hosts_get_their_parts_in_the_order_in_which_they_asked() {
+    let mut leader = leader_with_specs(&vec![(4, largest()); 3]);
+    let rounds = [[2, 4, 3], [2, 3, 4], [4, 2, 3], [3, 4, 2]].map(|hosts| {
+        leader.run(millis(250));
+        hosts.map(|host| specs_for(&mut leader, host, asking).unwrap())
+    });
+    assert_eq!(rounds, [[1, 0, 0], [0, 0, 1], [0, 0, 1], [0, 0, 1]]);
+}
+
+#[test]
+fn host_that_loses_all_parts_does_not_keep_others_waiting() {
+    let mut leader = leader_with_specs(&vec![(4, largest()); 2]);
+    assert_eq!([2, 3].map(|host| specs_for(&mut leader, host, asking)), [Some(1), Some(0)]);
+    leader.run(millis(900));
+    assert_eq!(specs_for(&mut leader, 3, asking), Some(0));
+    leader.run(millis(100));
+    assert_eq!(specs_for(&mut leader, 2, asking_again), Some(1));
+    assert_eq!(specs_for(&mut leader, 3, asking), Some(1));
+}
+
+#[test]
+fn room_for_a_silent_host_is_kept_for_a_third_of_the_lease() {
+    let mut leader = leader_with_specs(&vec![(4, largest()); 2]);
+    assert_eq!([2, 3].map(|host| specs_for(&mut leader, host, asking)), [Some(1), Some(0)]);
+    let specs = [250, 999, 1].map(|wait| {
+        leader.run(millis(wait));
+        specs_for(&mut leader, 2, asking).unwrap()
+    });
+    assert_eq!(specs, [0, 0, 1]);
+}
+
+#[test]
+fn host_that_needs_no_specs_gives_up_its_room() {
+    let mut leader = leader_with_specs(&vec![(4, largest()); 2]);
+    assert_eq!([2, 3].map(|host| specs_for(&mut leader, host, asking)), [Some(1), Some(0)]);
+    leader.run(millis(250));
+    assert_eq!(specs_for(&mut leader, 2, asking), Some(0));
+    let current = Heartbeat { assignments_revision: Revision(1_000), ..asking(&mut leader, 3) };
+    answer(&mut leader, 3, current);
+    assert_eq!(specs_for(&mut leader, 2, asking), Some(1));
+}
+
+#[test]
+fn reserved_part_does_not_grow_with_the_window() {
+    let mut leader = leader_with(&[30, 30, 30]);
+    assert_eq!([2, 3, 4].map(|host| specs_for(&mut leader, host, asking).unwrap()), [2, 2, 0]);
+    for host in [2, 3, 2, 3, 2, 3, 2, 3] {
+        specs_for(&mut leader, host, asking);
+    }
+    assert_eq!(specs_for(&mut leader, 4, asking), Some(2));
+}
+
+/// The link is idle meanwhile, and the host gets no lease without an answer.
+#[test]
+fn reservation_does_not_delay_the_repetition_of_a_small_answer() {
+    let mut leader = leader_with_specs(&[(1, large()), (1, largest()), (1, largest())]);
+    assert_eq!([2, 3, 4].map(|host| specs_for(&mut leader, host, asking).unwrap()), [1, 1, 0]);
+    leader.run(millis(250));
+    leader.receive_heartbeat(3);
+    assert_eq!(specs_for(&mut leader, 2, asking_again), Some(1));
 }
 
 #[test]
@@ -212,22 +290,70 @@ fn host_keeps_its_specs_when_its_lease_ends() {
 /// Otherwise a host would never get the open secrets of VMs beyond the first part.
 #[test]
 fn host_waits_for_a_spec_whose_secrets_are_sealed() {
-    let secrets = Secrets::Sealed { names: vec!["key".into()], key: 1, sealed: Sealed::default() };
-    let sealed = Assignment { spec: Some(Arc::new(VmSpec { secrets, ..spec() })), ..to_run(1, 1) };
     let mut agent = TestAgent::with_lease();
-    let revision = agent.assign(vec![sealed.clone()]).revision();
-    answer_with(&mut agent, vec![without_spec(sealed)]);
+    let revision = agent.assign(vec![sealed(1)]).revision();
+    answer_with(&mut agent, vec![without_spec(sealed(1))]);
     assert_eq!(agent.revision(), revision);
     assert_eq!(agent.run(TTL + AT_ONCE).last_heartbeat().collected, Some(Vec::new()));
 }
 
 #[test]
 fn host_needs_open_secrets_only_once() {
-    let secrets = Secrets::Open([("key".into(), vec![1].into())].into());
-    let open = Assignment { spec: Some(Arc::new(VmSpec { secrets, ..spec() })), ..to_run(1, 1) };
-    let (mut agent, named) = (TestAgent::running(open.clone()), Some(vec![(run(1, 1), Generation(1))]));
+    let (mut agent, named) = (TestAgent::running(open(1)), Some(vec![(run(1, 1), Generation(1))]));
     assert_eq!(agent.last_heartbeat().collected, named);
-    answer_with(&mut agent, vec![without_spec(open)]);
+    answer_with(&mut agent, vec![without_spec(open(1))]);
     assert_eq!(agent.revision(), Revision(100));
     assert_eq!(agent.run(TTL + AT_ONCE).last_heartbeat().collected, named);
+}
+
+fn with_secrets(vm: u64, secrets: Secrets) -> Assignment {
+    Assignment { spec: Some(Arc::new(VmSpec { secrets, ..spec() })), ..to_run(vm, 1) }
+}
+
+fn sealed(vm: u64) -> Assignment {
+    with_secrets(vm, Secrets::Sealed { names: vec!["key".into()], key: 1, sealed: Sealed::default() })
+}
+
+fn open(vm: u64) -> Assignment {
+    with_secrets(vm, Secrets::Open([("key".into(), vec![1].into())].into()))
+}
+
+/// For each answer, whether the next heartbeat of a host with sealed secrets asks for them again.
+fn asks_again_after<const N: usize>(answers: [Option<Vec<Assignment>>; N]) -> [bool; N] {
+    let mut agent = TestAgent::with_lease();
+    agent.assign(vec![sealed(1), sealed(2)]).leader = None;
+    let asks = |agent: &mut TestAgent| {
+        agent.deliver(1, Body::WakeUp).run(AT_ONCE).last_heartbeat().assignments_revision == Revision(0)
+    };
+    assert!((0..8).any(|_| asks(&mut agent)));
+    answers.map(|assignments| {
+        let ack = agent.ack(&agent.last_heartbeat());
+        agent.acknowledge(1, HeartbeatAck { revision: Revision(100), assignments, ..ack });
+        asks(&mut agent)
+    })
+}
+
+/// Otherwise it would never use the room that the leader has reserved for it.
+#[test]
+fn host_asks_for_its_secrets_until_the_last_part_has_arrived() {
+    let (first, last) = (vec![open(1), without_spec(open(2))], vec![without_spec(open(1)), open(2)]);
+    assert_eq!(asks_again_after([None, Some(first), None, Some(last)]), [true, true, true, false]);
+}
+
+#[test]
+fn host_stops_asking_a_leader_without_the_key() {
+    assert_eq!(asks_again_after([Some(vec![sealed(1), without_spec(sealed(2))])]), [false]);
+}
+
+/// Small answers may still arrive.
+#[test]
+fn host_stops_asking_before_lost_secrets_cost_it_the_lease() {
+    let mut agent = TestAgent::with_lease();
+    agent.assign(vec![sealed(1)]);
+    let asks = |agent: &mut TestAgent| agent.last_heartbeat().assignments_revision == Revision(0);
+    while agent.last_heartbeat().nonce.sequence % 8 != 7 {
+        agent.run(millis(25));
+    }
+    agent.leader = None;
+    assert_eq!([(); 4].map(|()| asks(agent.run(SECOND))), [true, true, false, false]);
 }

@@ -325,7 +325,8 @@ impl Leases {
         let ttl = state.settings.lease_ttl;
         let takes_parts =
             heartbeat.collected.is_some() && ctx.level() >= Level::SPEC_PARTS && node != ctx.id();
-        if let Some(all) = assignments.as_mut().filter(|_| takes_parts) {
+        if takes_parts {
+            let all = assignments.as_deref_mut().unwrap_or_default();
             match self.window.admit((node, nonce.sequence), all, ttl, ctx) {
                 Admission::Send => {}
                 Admission::Wait => assignments = None,

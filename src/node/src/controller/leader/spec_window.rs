@@ -4,9 +4,9 @@
 //! arrives too late, and the hosts ask again. So the leader sends specs in parts, and waits for their confirmation.
 //!
 //! The window is the number of bytes that may be unconfirmed. It grows while hosts confirm quickly, as in TCP's slow
-//! start.
+//! start. Hosts wait for room in a queue, so a slow one cannot keep the window to itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::context::Context;
 use crate::ids::NodeId;
@@ -36,14 +36,53 @@ pub(super) enum Admission {
     Skip,
 }
 
+/// The size of an answer with specs.
+#[derive(Clone, Copy, Debug)]
+struct Size {
+    bytes: u64,
+    /// The host needs more specs than this answer has.
+    is_part: bool,
+}
+
 /// An answer with specs that its host has not confirmed.
 #[derive(Debug)]
 struct Sent {
     sequence: u64,
-    bytes: u64,
+    size: Size,
     at: Time,
-    /// The host needs more specs than this answer had.
-    is_part: bool,
+}
+
+/// A host that needs an answer with specs, and has confirmed all earlier ones.
+#[derive(Debug)]
+struct Waiting {
+    node: NodeId,
+    size: Size,
+    /// The host's share of the window when it asked. A reserved part does not grow with the window.
+    share: u64,
+    /// The time at which the host last asked, or was woken up.
+    at: Time,
+    /// The window has room reserved for the answer to its next heartbeat.
+    has_room: bool,
+}
+
+/// The bytes of the window that are unconfirmed or reserved.
+#[derive(Debug)]
+struct Room {
+    window: u64,
+    parts: u64,
+    others: u64,
+}
+
+impl Room {
+    /// Long transfers leave half of the window to small changes, even if a single spec is larger than the window.
+    fn fits(&self, size: Size) -> bool {
+        let half = self.window / 2;
+        self.others + self.parts.min(half) < self.window && (!size.is_part || self.parts < half)
+    }
+
+    fn take(&mut self, size: Size) {
+        *(if size.is_part { &mut self.parts } else { &mut self.others }) += size.bytes;
+    }
 }
 
 #[derive(Debug)]
@@ -52,18 +91,20 @@ pub(super) struct SpecWindow {
     /// The time at which a lost answer last reset the window. Older ones do not reset it again.
     reset_at: Time,
     unconfirmed: BTreeMap<NodeId, Vec<Sent>>,
-    /// The hosts that found the window full.
-    waiting: BTreeSet<NodeId>,
+    /// In the order in which the hosts asked. Each host has at most one place.
+    queue: Vec<Waiting>,
 }
 
 checkpointed! {
-    message!(Sent { 1 sequence, 2 bytes, 3 at, 4 is_part });
-    message!(SpecWindow { 1 bytes, 2 reset_at, 3 unconfirmed, 4 waiting });
+    message!(Size { 1 bytes, 2 is_part });
+    message!(Sent { 1 sequence, 2 size, 3 at });
+    message!(Waiting { 1 node, 2 size, 3 share, 4 at, 5 has_room });
+    message!(SpecWindow { 1 bytes, 2 reset_at, 3 unconfirmed, 4 queue });
 }
 
 impl SpecWindow {
     pub(super) fn new() -> Self {
-        Self { bytes: WINDOW_MIN, reset_at: Time(0), unconfirmed: BTreeMap::new(), waiting: BTreeSet::new() }
+        Self { bytes: WINDOW_MIN, reset_at: Time(0), unconfirmed: BTreeMap::new(), queue: Vec::new() }
     }
 
     /// Decides on the answer to heartbeat `sequence`, and removes the specs that do not fit into it.
@@ -75,68 +116,114 @@ impl SpecWindow {
         ctx: &mut Context<'_>,
     ) -> Admission {
         if assignments.iter().all(|assignment| assignment.spec.is_none()) {
+            self.queue.retain(|next| next.node != node);
             return Admission::Send;
         }
         let now = ctx.now.boot;
-        let is_lost = |sent: &Sent| now.since(sent.at).0 >= ttl.0 / TRIES_PER_LEASE;
-        if self.unconfirmed.values().flatten().any(|sent| is_lost(sent) && sent.at >= self.reset_at) {
+        let mut answers = self.unconfirmed.values().flatten();
+        if answers.any(|sent| is_overdue(sent.at, now, ttl) && sent.at >= self.reset_at) {
             (self.bytes, self.reset_at) = (WINDOW_MIN, now);
         }
-        let in_flight =
-            |sent: &Vec<Sent>| sent.iter().filter(|sent| !is_lost(sent)).map(|sent| sent.bytes).sum();
-        let (all, own): (u64, Option<u64>) =
-            (self.unconfirmed.values().map(in_flight).sum(), self.unconfirmed.get(&node).map(in_flight));
-        let share = self.bytes / SHARES;
-        let (bytes, is_part) = keep_first_specs(assignments, share);
-        // Long transfers leave half of the window to small changes.
-        let fits = all < if is_part { self.bytes / 2 } else { self.bytes };
-        // A repetition never waits for other hosts, because its host gets no lease meanwhile.
-        let is_repetition = own == Some(0);
-        if is_repetition || fits && own.is_none_or(|own| own < share) {
-            ctx.hit_if(is_part, Probe::SpecsSentInParts);
-            self.unconfirmed.entry(node).or_default().push(Sent { sequence, bytes, at: now, is_part });
+        let reserved = self.queue.iter().find(|next| next.node == node && next.has_room);
+        let share = (self.bytes / SHARES).min(reserved.map_or(u64::MAX, |next| next.share));
+        let size = keep_first_specs(assignments, share);
+        let own: Option<u64> = self.unconfirmed.get(&node).map(|all| {
+            all.iter().filter(|sent| !is_overdue(sent.at, now, ttl)).map(|sent| sent.size.bytes).sum()
+        });
+        if own.is_none() {
+            self.enqueue(Waiting { node, size, share, at: now, has_room: false });
+        }
+        self.reserve_room(node, ttl, ctx);
+        let is_admitted = match own {
+            None => self.queue.extract_if(.., |next| next.node == node && next.has_room).next().is_some(),
+            // A repetition never waits for other hosts, because its host gets no lease meanwhile.
+            Some(0) => true,
+            Some(own) => own < share && self.in_flight(now, ttl).fits(size),
+        };
+        if is_admitted {
+            ctx.hit_if(size.is_part, Probe::SpecsSentInParts);
+            self.unconfirmed.entry(node).or_default().push(Sent { sequence, size, at: now });
             Admission::Send
         } else if own.is_some() {
             ctx.hit(Probe::SpecsNotRepeated);
             Admission::Skip
         } else {
             ctx.hit(Probe::SpecsWaitForWindow);
-            self.waiting.insert(node);
             Admission::Wait
+        }
+    }
+
+    /// Puts a host at the end of the queue, unless it has a place already.
+    fn enqueue(&mut self, new: Waiting) {
+        match self.queue.iter_mut().find(|next| next.node == new.node) {
+            Some(place) => {
+                // The host may need more specs by now. A little more must not make it wait again.
+                let has_room = place.has_room && new.size.bytes <= 2 * place.size.bytes;
+                *place = Waiting { has_room, ..new };
+            }
+            None => self.queue.push(new),
+        }
+    }
+
+    fn in_flight(&self, now: Time, ttl: Duration) -> Room {
+        let mut room = Room { window: self.bytes, parts: 0, others: 0 };
+        let answers = self.unconfirmed.values().flatten().filter(|sent| !is_overdue(sent.at, now, ttl));
+        answers.for_each(|sent| room.take(sent.size));
+        room
+    }
+
+    /// Gives the free room to the hosts in the queue, and wakes them up, except the `asking` one.
+    fn reserve_room(&mut self, asking: NodeId, ttl: Duration, ctx: &mut Context<'_>) {
+        if self.queue.is_empty() {
+            return;
+        }
+        let now = ctx.now.boot;
+        self.queue.retain(|next| !is_overdue(next.at, now, ttl));
+        let mut room = self.in_flight(now, ttl);
+        self.queue.iter().filter(|next| next.has_room).for_each(|next| room.take(next.size));
+        for next in &mut self.queue {
+            if !next.has_room && room.fits(next.size) {
+                room.take(next.size);
+                (next.has_room, next.at) = (true, now);
+                if next.node != asking {
+                    ctx.send(next.node, Body::WakeUp);
+                }
+            }
         }
     }
 
     /// A host has received the answer to heartbeat `acknowledged`. Earlier answers have arrived, or are lost.
     pub(super) fn confirm(&mut self, node: NodeId, acknowledged: u64, ttl: Duration, ctx: &mut Context<'_>) {
-        self.waiting.remove(&node);
         let Some(unconfirmed) = self.unconfirmed.get_mut(&node) else { return };
         for sent in unconfirmed.extract_if(.., |sent| sent.sequence <= acknowledged) {
             let is_quick = ctx.now.boot.since(sent.at).0 < ttl.0 / QUICK_PER_LEASE;
             // A window that nobody fills says nothing about the link.
-            if is_quick && (sent.is_part || !self.waiting.is_empty()) {
-                self.bytes = (self.bytes + sent.bytes).min(WINDOW_MAX);
-            }
-            // The first host takes the free room, and the second takes the growth.
-            for next in std::iter::from_fn(|| self.waiting.pop_first()).take(2) {
-                ctx.send(next, Body::WakeUp);
+            if is_quick && (sent.size.is_part || !self.queue.is_empty()) {
+                self.bytes = (self.bytes + sent.size.bytes).min(WINDOW_MAX);
             }
         }
         if unconfirmed.is_empty() {
             self.unconfirmed.remove(&node);
         }
+        self.reserve_room(node, ttl, ctx);
     }
 
     /// A host will confirm none of its answers: it is lost or removed, or its daemon has restarted.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.unconfirmed.remove(&node);
-        self.waiting.remove(&node);
+        self.queue.retain(|next| next.node != node);
     }
 }
 
-/// Removes the specs after the first `share` bytes. Returns the size of the answer, and whether specs were removed.
+/// Whether a host's next heartbeat should have come by now. Its answer or its place in the queue is lost then.
+fn is_overdue(since: Time, now: Time, ttl: Duration) -> bool {
+    now.since(since).0 >= ttl.0 / TRIES_PER_LEASE
+}
+
+/// Removes the specs after the first `share` bytes.
 ///
 /// Each part repeats the list of assignments, so it gets at least as many bytes of specs.
-fn keep_first_specs(assignments: &mut [Assignment], share: u64) -> (u64, bool) {
+fn keep_first_specs(assignments: &mut [Assignment], share: u64) -> Size {
     let list = assignments.len() as u64 * FIELDS_BYTES;
     let (mut specs, mut is_part) = (0, false);
     for assignment in assignments {
@@ -146,5 +233,5 @@ fn keep_first_specs(assignments: &mut [Assignment], share: u64) -> (u64, bool) {
             None => {}
         }
     }
-    (list + specs, is_part)
+    Size { bytes: list + specs, is_part }
 }

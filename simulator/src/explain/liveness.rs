@@ -36,8 +36,7 @@ pub(super) fn explain(trace: &TraceIndex<'_>, violation: &RecordedViolation, ste
         volumes::add_life(trace, steps, vm, end);
     }
     let hosts: BTreeSet<u16> = trace.entries[..end].iter().map(|entry| entry.host).collect();
-    let is_concerned =
-        |host: u16| nodes.is_empty() || nodes.iter().any(|node| trace.host_of(*node) == Some(host));
+    let is_concerned = |host: u16| nodes.is_empty() || nodes.contains(&trace.node_on(host, end));
     for host in hosts.into_iter().filter(|host| *host > 0 && is_concerned(*host)) {
         add_state(trace, steps, host, end);
     }
@@ -52,7 +51,8 @@ fn due_step(message: &str) -> Option<(&str, u64)> {
 
 /// Adds the attempts of some nodes that came to nothing: lost messages to each other, and leadership transfers.
 fn add_attempts(trace: &TraceIndex<'_>, steps: &mut Steps, nodes: &BTreeSet<u64>, during: Range<usize>) {
-    for (node, host) in nodes.iter().filter_map(|node| Some((*node, trace.host_of(*node)?))) {
+    for node in nodes.iter().copied() {
+        let Some((host, during)) = trace.stay_of(node, during.clone()) else { continue };
         let is_lost = |entry: &Entry| {
             entry.host == host && entry.kind == Kind::Lost && nodes.contains(&num(entry, "to"))
         };
@@ -66,7 +66,7 @@ fn add_attempts(trace: &TraceIndex<'_>, steps: &mut Steps, nodes: &BTreeSet<u64>
         }
         let transfers =
             |entry: &Entry| entry.host == host && entry.kind == Kind::Sent && entry.is("what", "timeout-now");
-        if let Some(last) = trace.last(during.clone(), transfers) {
+        if let Some(last) = trace.last(during, transfers) {
             steps.core(
                 last,
                 format!("host {node} last tried to transfer leadership, to host {}", trace.num(last, "to")),
@@ -86,22 +86,26 @@ fn mentioned(message: &str) -> (BTreeSet<u64>, BTreeSet<String>) {
 
 /// Adds what the cluster decided about a member, and its last messages.
 fn add_member(trace: &TraceIndex<'_>, steps: &mut Steps, node: u64, end: usize) {
-    let Some(host) = trace.host_of(node) else { return };
+    let Some((host, stay)) = trace.stay_of(node, 0..end) else { return };
     let decided = trace.last(0..end, |entry| is_about_host(entry, node));
     if let Some(place) = decided {
         steps.core(place, format!("{}, the last decision about it", trace.decision(place)));
     }
+    if stay.end < end {
+        let next = trace.node_at(stay.end);
+        steps.core(stay.end, format!("host {node} is gone for good: its machine became host {next}"));
+    }
     let here = move |entry: &Entry| entry.host == host;
-    let opened = trace.last(0..end, |entry| here(entry) && entry.kind == Kind::Found);
+    let opened = trace.last(stay.clone(), |entry| here(entry) && entry.kind == Kind::Found);
     if let Some(opened) = opened {
         steps.link(opened, start_words(trace, opened));
     }
-    let reported = trace.last(0..end, |entry| here(entry) && entry.kind == Kind::Told);
+    let reported = trace.last(stay.clone(), |entry| here(entry) && entry.kind == Kind::Told);
     if let Some(place) = reported {
         steps.link(place, report_words(trace, place));
     }
-    let since = opened.unwrap_or(0);
-    let sent = trace.last(since..end, |entry| {
+    let since = opened.unwrap_or(stay.start);
+    let sent = trace.last(since..stay.end, |entry| {
         here(entry) && entry.kind == Kind::Sent && (entry.is("what", "heartbeat") || entry.is("what", "join"))
     });
     match sent {
@@ -114,7 +118,7 @@ fn add_member(trace: &TraceIndex<'_>, steps: &mut Steps, node: u64, end: usize) 
             steps.core(since, format!("host {node} sent no heartbeat and did not ask to join after that"));
         }
     }
-    let answer = trace.last(since..end, |entry| {
+    let answer = trace.last(since..stay.end, |entry| {
         here(entry)
             && entry.kind == Kind::Delivered
             && ["heartbeat-ack", "not-leader", "joined", "refused"].iter().any(|word| entry.is("what", word))
@@ -164,6 +168,7 @@ fn add_state(trace: &TraceIndex<'_>, steps: &mut Steps, host: u16, end: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::trace::words::{MESSAGES, place};
 
     #[test]
     fn message_names_hosts_and_vms() {
@@ -171,5 +176,25 @@ mod tests {
         assert_eq!((nodes, vms), (BTreeSet::from([1]), BTreeSet::from(["vm-15".to_owned()])));
         assert_eq!(mentioned("host 6 is up, but still marked lost").0, BTreeSet::from([6]));
         assert_eq!(mentioned("the core has no leader"), (BTreeSet::new(), BTreeSet::new()));
+    }
+
+    #[test]
+    fn later_node_on_the_same_machine_is_another_host() {
+        let heartbeat = |at, to| Entry::new(at, Kind::Sent, 1, &[at, to, place(MESSAGES, "heartbeat")]);
+        let home = |at, node| Entry::new(at, Kind::Home, 1, &[node]);
+        let entries = [home(0, 5), heartbeat(1, 2), home(2, 79), heartbeat(3, 8)];
+        let told = |node| {
+            let mut steps = Steps::default();
+            add_member(&TraceIndex::of(&entries), &mut steps, node, entries.len());
+            steps.finish(&entries).into_iter().map(|step| step.text).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            told(5),
+            [
+                "host 5 sent its last heartbeat to host 2",
+                "host 5 is gone for good: its machine became host 79"
+            ]
+        );
+        assert_eq!(told(79), ["host 79 sent its last heartbeat to host 8"]);
     }
 }

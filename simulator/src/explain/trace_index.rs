@@ -118,6 +118,15 @@ impl<'r> TraceIndex<'r> {
         self.homes.iter().find(|(_, _, id)| *id == node).map(|(_, host, _)| *host)
     }
 
+    /// The host of a node, and the places in `range` at which it had that node and no other.
+    pub(super) fn stay_of(&self, node: u64, range: Range<usize>) -> Option<(u16, Range<usize>)> {
+        let mut homes = self.homes.iter();
+        let (from, host, _) = *homes.find(|(_, _, id)| *id == node)?;
+        let next = homes.find(|(_, at, id)| *at == host && *id != node);
+        let until = next.map_or(range.end, |(place, _, _)| range.end.min(*place));
+        Some((host, range.start.max(from)..until))
+    }
+
     /// The node of a host at some place. 0 when there is none.
     pub(super) fn node_on(&self, host: u16, place: usize) -> u64 {
         let there = |(from, at, _): &&(usize, u16, u64)| *at == host && *from <= place;

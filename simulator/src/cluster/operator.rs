@@ -16,7 +16,7 @@ use crate::trace::Kind;
 const TICKETS: u64 = 1 << 62;
 /// The time between two attempts at a task.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// The number of attempts after which the operator gives up on a task.
+/// The number of attempts after which the operator gives up on a task. Expired sessions do not count.
 const TRIES_MAX: u32 = 60;
 /// Why hosts are cordoned.
 const REASON: &str = "a fault";
@@ -49,6 +49,8 @@ struct OpenTask {
     ticket: Ticket,
     due: u64,
     tries: u32,
+    /// The attempts that were refused because of an expired session.
+    expired: u32,
     busy: u32,
 }
 
@@ -96,7 +98,8 @@ impl Simulation<'_, Cluster> {
     pub(super) fn ask_operator(&mut self, task: Task) {
         let now = self.now.get();
         let id = self.system.operator.new_request_id();
-        let open = OpenTask { task, id, reason: REASON, ticket: Ticket(0), due: now, tries: 0, busy: 0 };
+        let open =
+            OpenTask { task, id, reason: REASON, ticket: Ticket(0), due: now, tries: 0, expired: 0, busy: 0 };
         self.system.operator.tasks.push(open);
         self.plan_operator();
     }
@@ -118,7 +121,7 @@ impl Simulation<'_, Cluster> {
         self.system.operator.at = NEVER;
         let mut asks = Vec::new();
         let operator = &mut self.system.operator;
-        operator.tasks.retain(|task| task.tries < TRIES_MAX);
+        operator.tasks.retain(|task| task.tries < TRIES_MAX + task.expired);
         for task in operator.tasks.iter_mut().filter(|task| task.due <= now) {
             task.due = now + RETRY_AFTER.0;
             task.tries += 1;
@@ -173,6 +176,7 @@ impl Simulation<'_, Cluster> {
                 let now = self.now.get();
                 let task = &mut self.system.operator.tasks[place];
                 (task.id, task.due) = (id, now);
+                task.expired += 1;
                 return self.plan_operator();
             }
             Err(RequestError::BelowLevel { .. }) => {

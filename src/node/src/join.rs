@@ -8,6 +8,7 @@ use crate::effects::Event;
 use crate::hypervisor::truncate_reason;
 use crate::ids::{ClusterId, NodeId};
 use crate::key::{Key, NO_INVITE};
+use crate::level::Level;
 use crate::member::{self, Member};
 use crate::message::Body;
 use crate::probes::Probe;
@@ -39,8 +40,8 @@ pub(crate) struct Join {
     doubted: bool,
     /// The last member that was asked and refused the node, if none has welcomed it since.
     refused_by: Option<NodeId>,
-    /// That refusal named a feature level. It says nothing about a removal.
-    is_for_level: bool,
+    /// The feature level that this refusal named. Such a refusal says nothing about a removal.
+    refused_below: Option<Level>,
     /// The operator was told that a single member keeps refusing the node for its level.
     has_warned: bool,
     /// The member whose refusal was dropped, because another one knew no leader.
@@ -70,7 +71,7 @@ pub(crate) struct Join {
 checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
-        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 is_for_level,
+        10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 refused_below,
         17 refused_earlier, 18 member_since, 19 has_warned
     });
 }
@@ -94,7 +95,7 @@ impl Join {
             refusal: None,
             doubted: false,
             refused_by: None,
-            is_for_level: false,
+            refused_below: None,
             has_warned: false,
             refused_earlier: None,
             asked: None,
@@ -294,8 +295,9 @@ impl Join {
             // It answers an earlier process, which had an older version.
             Body::Refused { below: Some(level), .. } if level <= ctx.level() => {}
             Body::Refused { reason, below } if !self.refused => {
-                let is_repeated = self.is_for_level && self.refused_by == Some(from);
-                if self.is_member(ctx.me) && !self.is_confirmed(from, below.is_some(), ctx) {
+                let earlier = self.refused_by.and(self.refused_below);
+                let is_repeated = earlier.is_some() && self.refused_by == Some(from);
+                if self.is_member(ctx.me) && !self.is_confirmed(from, below, ctx) {
                     if let Some(cluster) = below.filter(|_| is_repeated && !self.has_warned) {
                         self.has_warned = true;
                         ctx.event(Event::MayBeBelowLevel { from, cluster });
@@ -303,7 +305,8 @@ impl Join {
                     return ctx.hit(Probe::RefusalUnconfirmed);
                 }
                 match below {
-                    Some(level) => drop(ctx.stop_if_below(level)),
+                    // Either member may be faulty, so only the lower level is confirmed.
+                    Some(level) => drop(ctx.stop_if_below(level.min(earlier.unwrap_or(level)))),
                     None => {
                         ctx.hit(Probe::IdentityRefused);
                         self.refused = true;
@@ -321,18 +324,18 @@ impl Join {
     }
 
     fn may_be_removed(&self) -> bool {
-        self.refused_by.is_some() && !self.is_for_level
+        self.refused_by.is_some() && self.refused_below.is_none()
     }
 
-    /// Whether enough members have refused this one. If not, it asks another one.
-    fn is_confirmed(&mut self, from: NodeId, is_for_level: bool, ctx: &Context<'_>) -> bool {
+    /// Whether enough members have refused this one for the same reason. If not, it asks another one.
+    fn is_confirmed(&mut self, from: NodeId, below: Option<Level>, ctx: &Context<'_>) -> bool {
         self.doubted = true;
         if self.asked.take_if(|asked| *asked == from).is_none() {
             return false;
         }
-        let agrees = is_for_level || self.may_be_removed();
+        let agrees = below.is_some() == self.refused_below.is_some();
         let before = self.refused_by.replace(from);
-        self.is_for_level = is_for_level;
+        self.refused_below = below;
         if before.is_none() {
             // The node asks that member again at once, before an answer without a leader drops this refusal too.
             self.leader = self.refused_earlier.take().filter(|earlier| *earlier != from).or(self.leader);

@@ -76,6 +76,25 @@ fn refusal_ends_a_member_only_if_the_next_one_confirms_it() {
 }
 
 #[test]
+fn member_that_is_too_old_reports_the_lower_of_two_levels() {
+    for levels in [[9, 115_566], [115_566, 9]] {
+        let mut agent = restarted();
+        for (from, level) in [1, 2].into_iter().zip(levels) {
+            agent.run(INSTANT).deliver(from, refused(Some(Level(level))));
+        }
+        assert_eq!(agent.events, [below_level()], "{levels:?}");
+    }
+}
+
+#[test]
+fn removal_does_not_confirm_a_feature_level() {
+    let mut agent = restarted();
+    agent.run(INSTANT).deliver(1, refused(None));
+    agent.run(INSTANT).deliver(2, refused(Some(Level(9))));
+    assert_eq!((agent.join_targets(), agent.events), (vec![1, 2], vec![]));
+}
+
+#[test]
 fn without_keys_a_redirect_confirms_the_refusal_of_its_leader() {
     for (leader, listed, confirms) in
         [(1, &[1, 2][..], true), (3, &[1, 2, 3], false), (1, &[1, 2, HOST.0], false), (1, &[], false)]

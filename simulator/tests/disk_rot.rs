@@ -153,3 +153,20 @@ fn store_with_bits_flipped_while_open_never_returns_wrong_data() {
     println!("{tally:?}, {at_once} while writing");
     assert!(tally.detected > 50, "{tally:?}");
 }
+
+/// The simulator leaves out the gap of `docs/understand/storage.md`: a lost mark, and damage to its batch.
+#[test]
+fn bit_that_flips_after_a_power_loss_is_noticed_or_harmless() {
+    let mut tally = Tally::default();
+    for seed in 0..12 {
+        let (disk, expected) = with_history(seed);
+        let (newest, mut rng) = (disk.newest_synced(), Rng::new(seed, 1));
+        disk.crash(Loss::Power, &mut rng);
+        disk.crash(Loss::Process, &mut rng);
+        let mut rotten = disk.copy();
+        rotten.rot(0, &mut rng);
+        rotten.flip(newest.start, 0);
+        tally.take(rotten.load(), &expected, || format!("seed {seed}"));
+    }
+    assert!(tally.detected > 0, "{tally:?}");
+}

@@ -91,7 +91,7 @@ impl Simulation<'_, Cluster> {
                 host.own.turns = 0;
                 if std::mem::take(&mut host.own.suspect) {
                     self.counts.rot_harmless += 1;
-                    // After a power loss, a flipped bit in the last write looks as if that write was never finished.
+                    // If bits have flipped in the last write and in its mark, that write looks unfinished.
                     host.own.persistence = Default::default();
                 }
                 host.own.busy_until = self.now.get();

@@ -95,6 +95,13 @@ impl Image {
         }
     }
 
+    /// Replaces the sectors that `write` has changed.
+    pub(super) fn put_sectors(&mut self, write: &PageWrite) {
+        for sector in (0..8).filter(|sector| write.sectors & 1 << sector != 0) {
+            self.put_sector(write.number, sector, &write.page);
+        }
+    }
+
     /// Flips one bit.
     pub(super) fn flip(&mut self, byte: u64, bit: u8) {
         let (number, within) = (byte as usize / PAGE_LEN, byte as usize % PAGE_LEN);

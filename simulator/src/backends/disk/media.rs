@@ -40,6 +40,8 @@ struct Folder {
     files: Vec<Image>,
     store: Option<usize>,
     temporary: Option<usize>,
+    /// The writes of marks that a power loss may have removed, until the next mark is written.
+    lost_marks: Vec<PageWrite>,
 }
 
 /// The space of a disk that the guests of its host may have filled.
@@ -74,8 +76,8 @@ pub(super) struct Media {
     /// Whether the process is dead. Its operations have no effect then.
     dead: bool,
     pub(super) lying: bool,
-    /// Whether bits have flipped. The newest commit mark then survives a power loss. Otherwise,
-    /// damage to the newest batch would look like an unfinished batch, which no program can notice
+    /// Whether bits have flipped. The newest commit mark then survives a power loss, even an earlier one.
+    /// Otherwise, damage to the newest batch would look like an unfinished batch, which no program can notice
     /// (`docs/understand/storage.md`).
     rotten: bool,
     /// Whether the next power loss keeps the last unsynced operation and loses those before it.
@@ -330,6 +332,10 @@ impl Media {
             }
         } else {
             let unsynced = left.promote(self.ops[..happened].to_vec());
+            let marks = left.marks_in(&unsynced);
+            if !marks.is_empty() {
+                left.lost_marks = marks;
+            }
             match self.backwards {
                 true => left.tear_backwards(&unsynced, self.rotten, rng),
                 false => left.tear(unsynced, self.rotten, rng),
@@ -344,6 +350,7 @@ impl Media {
     pub(super) fn rot(&mut self, bits: u32, rng: &mut Rng) {
         let Some(file) = self.seen.store else { return };
         self.rotten = true;
+        self.restore_marks();
         let pages: Vec<usize> = self.seen.files[file].written_pages().collect();
         let Some(durable) = self.durable.files.get_mut(file) else { return };
         for _ in 0..bits {
@@ -351,6 +358,17 @@ impl Media {
             let (byte, bit) = (*page as u64 * 4096 + rng.below(4096), rng.below(8) as u8);
             self.seen.files[file].flip(byte, bit);
             durable.flip(byte, bit);
+        }
+    }
+
+    /// Undoes the loss of marks, unless a process has written a new one since.
+    fn restore_marks(&mut self) {
+        let lost = std::mem::take(&mut self.durable.lost_marks);
+        if let Some(file) = self.durable.store.filter(|_| self.durable.marks_in(&self.ops).is_empty()) {
+            for write in &lost {
+                self.seen.files[file].put_sectors(write);
+                self.durable.files[file].put_sectors(write);
+            }
         }
     }
 
@@ -407,6 +425,9 @@ impl Folder {
             Op::Write { file, pages } => {
                 for write in pages {
                     self.files[*file].put(write.number, &write.page);
+                    if write.number == 0 {
+                        self.lost_marks.clear();
+                    }
                 }
             }
             Op::SetLen { file, len } => self.files[*file].set_len(*len),
@@ -503,9 +524,7 @@ impl Folder {
                     for write in
                         pages.iter().filter(|write| number >= first_kept || (keep_marks && write.number == 0))
                     {
-                        for sector in (0..8).filter(|sector| write.sectors & 1 << sector != 0) {
-                            self.files[*file].put_sector(write.number, sector, &write.page);
-                        }
+                        self.files[*file].put_sectors(write);
                     }
                 }
                 // The file system keeps the order of lengths and names.
@@ -513,6 +532,15 @@ impl Folder {
                 Op::Sync { .. } | Op::SyncFolder => {}
             }
         }
+    }
+
+    /// The writes to the first page of the store.
+    fn marks_in(&self, ops: &[Op]) -> Vec<PageWrite> {
+        let writes = ops.iter().flat_map(|op| match op {
+            Op::Write { file, pages } if Some(*file) == self.store => &pages[..],
+            _ => &[],
+        });
+        writes.filter(|write| write.number == 0).cloned().collect()
     }
 
     /// Removes the files without a name.

@@ -328,7 +328,7 @@ impl SimDisk {
     }
 
     /// The bytes of the last write before this process's newest sync. Empty for the modelled disk.
-    pub(crate) fn newest_synced(&self) -> Range<u64> {
+    pub fn newest_synced(&self) -> Range<u64> {
         self.0.borrow().medium.newest_synced()
     }
 

@@ -87,7 +87,9 @@ impl Node {
     fn needs_key(&self, cluster: ClusterId, peer: Peer, body: &Body) -> bool {
         let is_ours = cluster == self.me.identity.cluster;
         match body {
-            Body::Heartbeat(heartbeat) => !(is_ours && heartbeat.level < Level::KEYS),
+            Body::Heartbeat(heartbeat) => {
+                !(is_ours && heartbeat.level < Level::KEYS && self.is_recorded(peer))
+            }
             Body::Join(spec) => {
                 let is_outdated = spec.level() < Level::KEYS && spec.validate().is_ok();
                 self.is_recorded(peer) && !(is_outdated && (is_ours || cluster == ClusterId(0)))
@@ -163,8 +165,8 @@ impl Node {
         credentials: Credentials,
         out: &mut Effects,
     ) {
-        let is_of_member =
-            cluster != ClusterId(0) && self.lists(peer.node) && self.has_right_key(peer.node, credentials);
+        let has_right_key = self.has_right_key(peer.node, credentials);
+        let is_of_member = cluster != ClusterId(0) && self.lists(peer.node) && has_right_key;
         let ctx = &mut Context { now: self.now, me: &mut self.me, out };
         if !self.join.is_member(ctx.me) {
             return;
@@ -182,7 +184,9 @@ impl Node {
             }
             return leader.join(peer, spec, credentials, ctx);
         }
-        let needs_invite = self.hosts_have_keys() && !self.lists(peer.node);
+        // Anybody can use the ID of a host that no leader has named yet. A version without keys has its incarnation.
+        let is_that_host = has_right_key || self.is_recorded(peer);
+        let needs_invite = self.hosts_have_keys() && !(self.lists(peer.node) && is_that_host);
         if needs_invite && credentials.invited_by.is_none() {
             if cluster != ClusterId(0) && !self.is_served_as_worker() {
                 // This node may have missed that the sender joined. A current replica has refused removed members above.

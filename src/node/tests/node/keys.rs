@@ -100,6 +100,34 @@ fn stranger_with_the_incarnation_of_a_member_causes_no_false_answer() {
     }
 }
 
+/// The answers to a stranger with the ID of a new host, which a follower knows only from a redirect.
+fn answers_under_a_named_id(body: Body, is_of_cluster: bool) -> Vec<Body> {
+    let (mut cluster, _, [follower, other]) = Cluster::three();
+    let (node, key, incarnation) = (NodeId(9), Some(key_of(9)), Some(Incarnation(9)));
+    let members = vec![Member { key, incarnation, ..Member::at(node, "nowhere:1") }];
+    cluster.turn(follower, cluster.message_from(other, Body::NotLeader { leader: None, members }));
+    let of = if is_of_cluster { cluster.node(follower).identity().cluster } else { ClusterId(0) };
+    let message = Message { cluster: of, from: node, incarnation: Incarnation(10), body };
+    let out = effects(&mut cluster, follower, message, with_key(STRANGER));
+    out.answers.into_iter().map(|(_, message)| message.body).collect()
+}
+
+#[test]
+fn stranger_with_the_id_of_a_named_host_needs_an_invite() {
+    let join = Body::Join(Box::new(config(9, &[1]).host.announcing(Level::NEWEST)));
+    let answers = answers_under_a_named_id(join.clone(), false);
+    let is_refused =
+        matches!(&answers[..], [Body::Refused { reason, .. }] if reason.contains("needs an invite"));
+    assert!(is_refused, "{answers:?}");
+    assert_eq!(answers_under_a_named_id(join, true), []);
+}
+
+#[test]
+fn stranger_with_the_id_of_a_named_host_gets_no_redirect_as_an_old_version() {
+    let heartbeat = Heartbeat { level: Level::RAISED, ..Cluster::three().0.heartbeat_of(1) };
+    assert_eq!(answers_under_a_named_id(Body::Heartbeat(heartbeat), true), []);
+}
+
 /// Without a leader, nobody contradicts a stranger that claims to lead.
 #[test]
 fn stranger_cannot_take_over_a_cluster_without_a_leader() {

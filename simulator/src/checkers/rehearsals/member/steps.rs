@@ -198,10 +198,16 @@ impl Scene<'_> {
     /// Only somebody with the invite of a member may learn the addresses.
     fn ask_to_join(&mut self, member: NodeId) -> Verdict {
         let invited_by = self.rng.pick(&[None, key(STRANGER), key(member)]).copied().flatten();
-        let body = Body::Join(Box::new(HostSpec::default().with_key(key(STRANGER))));
-        let message = Message { cluster: ClusterId(0), from: STRANGER, incarnation: Incarnation(1), body };
-        let input = Input::Deliver(Box::new(message), Credentials { key: key(STRANGER), invited_by });
-        let out = self.turn(vec![input], None)?;
+        let request = |from, invited_by| {
+            let body = Body::Join(Box::new(HostSpec::default().with_key(key(STRANGER))));
+            let message = Message { cluster: ClusterId(0), from, incarnation: Incarnation(99), body };
+            Input::Deliver(Box::new(message), Credentials { key: key(STRANGER), invited_by })
+        };
+        // The ID of another host does not replace the invite.
+        let others = self.cluster.members.iter().chain(&self.process.named).map(|member| member.node);
+        let out = self.turn(others.map(|node| request(node, None)).collect(), None)?;
+        rules(&[(super::reveals(&out), "names the members to a stranger with the ID of another host")])?;
+        let out = self.turn(vec![request(STRANGER, invited_by)], None)?;
         if invited_by != key(member) {
             return rules(&[(super::reveals(&out), "names the members to a stranger")]);
         }

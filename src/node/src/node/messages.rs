@@ -88,7 +88,7 @@ impl Node {
         let is_ours = cluster == self.me.identity.cluster;
         match body {
             Body::Heartbeat(heartbeat) => {
-                !(is_ours && heartbeat.level < Level::KEYS && self.is_recorded(peer))
+                !(is_ours && heartbeat.level < Level::KEYS && self.is_recorded(peer) && self.lists(peer.node))
             }
             Body::Join(spec) => {
                 let is_outdated = spec.level() < Level::KEYS && spec.validate().is_ok();

@@ -98,7 +98,11 @@ impl Node {
     fn replica_lists(&self, node: NodeId) -> bool {
         let is_replicated = self.controller.state().is_some_and(|state| state.member(node).is_some())
             || self.controller.membership().contains(node);
-        is_replicated && !self.is_served_as_worker() && !self.is_replica_outdated()
+        // Anybody could use the ID of a host that was removed before the cluster had keys.
+        let lacks_key = self.controller.state().is_some_and(|state| state.level < Level::KEYS)
+            && self.hosts_have_keys()
+            && self.recorded_key(node).is_none();
+        is_replicated && !lacks_key && !self.is_served_as_worker() && !self.is_replica_outdated()
     }
 
     /// Whether only other members have named a node, and no leader.

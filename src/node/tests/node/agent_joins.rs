@@ -70,14 +70,19 @@ const REMOVED: u64 = 4;
 
 /// The disk of a voter whose replica has the hosts 1 and 2, and ends at `revision`.
 pub(crate) fn disk_of_voter(revision: u64) -> Stored {
+    disk_of_voter_at(Level::FIRST, revision)
+}
+
+pub(crate) fn disk_of_voter_at(level: Level, revision: u64) -> Stored {
     let (mut disk, mut state) =
         (TestAgent::open().disk, State::new(CLUSTER, Settings::default(), Revision(1)));
     for ((node, incarnation), index) in [(1, 1), (2, 2), (HOST.0, 5)].into_iter().zip(revision - 2..) {
-        let host = config(node, &[]).host;
+        let host = config(node, &[]).host.announcing(level);
         let action = Action::AddHost { node: NodeId(node), incarnation: Incarnation(incarnation), host };
         drop(state.apply(Revision(index), &Command { at: WallMs(0), by: None, action }));
     }
     state.removed.insert(NodeId(REMOVED));
+    state.level = level;
     let membership = Membership { voters: nodes(&[1, 2, HOST.0]), ..Membership::default() };
     disk.snapshot = Some(Snapshot { index: revision, term: 1, membership, data: encode_state(&state) });
     disk.hard_state = HardState { term: 1, vote: 0, commit: revision };

@@ -2,6 +2,8 @@
 
 use raft::eraftpb::{self, MessageType};
 
+use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent};
+use crate::agent_joins::disk_of_voter_at;
 use crate::cluster::{Cluster, clock, config, key_of, turn_of};
 use crate::prelude::*;
 
@@ -126,6 +128,48 @@ fn stranger_with_the_id_of_a_named_host_needs_an_invite() {
 fn stranger_with_the_id_of_a_named_host_gets_no_redirect_as_an_old_version() {
     let heartbeat = Heartbeat { level: Level::RAISED, ..Cluster::three().0.heartbeat_of(1) };
     assert_eq!(answers_under_a_named_id(Body::Heartbeat(heartbeat), true), []);
+}
+
+/// A former voter whose replica still has host 2, and whose configuration names it. That host was removed since.
+fn former_voter(level_of_replica: Level) -> TestAgent {
+    let entry = |id| Member { key: Some(key_of(id)), ..Member::at(NodeId(id), format!("host{id}:7001")) };
+    let mut disk = disk_of_voter_at(level_of_replica, 9);
+    (disk.agent.members, disk.agent.members_revision) = ([1, HOST.0].map(entry).into(), Revision(10));
+    let mut agent = TestAgent::not_joined(disk.clone(), Time(0), 2, &[]);
+    let config = NodeConfig { peers: vec![entry(2)], ..config(HOST.0, &[]) };
+    agent.node = Node::open(config, 2, disk, clock(agent.now)).unwrap();
+    agent.run(INSTANT);
+    agent
+}
+
+/// Whether a stranger gets the directory with the ID and the incarnation of host 2.
+fn redirects_stranger(agent: &mut TestAgent, body: Body) -> bool {
+    let message = Message { cluster: CLUSTER, from: NodeId(2), incarnation: Incarnation(2), body };
+    let input = Input::Deliver(Box::new(message), with_key(STRANGER));
+    let out = turn_of(&mut agent.node, clock(agent.now), vec![input]);
+    out.answers.iter().any(|(_, answer)| matches!(answer.body, Body::NotLeader { .. }))
+}
+
+#[test]
+fn stranger_gets_no_redirect_as_an_old_version_of_a_removed_host() {
+    let mut agent = former_voter(Level::NEWEST);
+    while agent.join_targets().last() != Some(&2) {
+        assert!(agent.now < Time(0) + secs(10), "it never asks host 2");
+        agent.run(millis(100));
+    }
+    let heartbeat = Heartbeat { level: Level::RAISED, ..agent.last_heartbeat() };
+    assert!(!redirects_stranger(&mut agent, Body::Heartbeat(heartbeat)));
+}
+
+#[test]
+fn replica_without_keys_admits_no_removed_host_while_it_catches_up() {
+    let mut agent = former_voter(Level::FIRST);
+    let msg_type = MessageType::MsgHeartbeat;
+    let call = eraftpb::Message { msg_type, from: 1, to: HOST.0, term: 2, ..Default::default() };
+    agent.deliver(1, Body::Raft(Box::new(call)));
+    assert_eq!(agent.node.consensus().leader, Some(NodeId(1)));
+    let join = Body::Join(Box::new(config(2, &[1]).host.announcing(Level::NEWEST)));
+    assert!(!redirects_stranger(&mut agent, join));
 }
 
 /// Without a leader, nobody contradicts a stranger that claims to lead.

@@ -106,7 +106,7 @@ pub struct Checkers {
     replicas: replicas::Replicas,
     /// The duties of each node that leads.
     duties: BTreeMap<NodeId, duties::Duties>,
-    /// The nodes whose current turn asks for a leadership transfer, and the time that it may take.
+    /// The nodes that begin a leadership transfer, and the time that it may take.
     transfers: BTreeMap<NodeId, Duration>,
     histories: BTreeMap<VmName, History>,
     /// The histories of VMs no longer begin with VMs that do not exist, so they are not checked.
@@ -308,7 +308,7 @@ impl Checkers {
         }
     }
 
-    /// The next turn of `node` asks it to transfer leadership. It may accept no proposals while that `takes`.
+    /// `node` begins to transfer leadership. It may accept no proposals while that `takes`.
     pub(crate) fn on_transfer(&mut self, node: NodeId, takes: Duration) {
         self.transfers.insert(node, takes);
     }

@@ -4,12 +4,11 @@ use blixard_node::config::NodeConfig;
 use blixard_node::effects::Event;
 use blixard_node::ids::{NodeId, Ticket};
 use blixard_node::input::Input;
-use blixard_node::message::Body;
-use blixard_node::request::{Reply, Request};
+use blixard_node::request::Reply;
 use blixard_runtime::{Disk as _, DiskError, TURN_INPUTS_MAX};
 
 use super::Cluster;
-use crate::checkers::turns::{TRANSFER_MAX, Turn, TurnRules};
+use crate::checkers::turns::{TRANSFER_MAX, Turn, TurnRules, accepts_transfer};
 use crate::engine::Simulation;
 use crate::scenario::Storage;
 use crate::trace::violation::Finding;
@@ -46,11 +45,17 @@ impl Simulation<'_, Cluster> {
         if is_followed {
             inputs().for_each(|input| self.system.checkers.on_input(now, host.node, input));
         }
-        if inputs().any(asks_for_transfer) {
-            let (node, repeats) = (host.node, host.own.retiring);
-            let once = self.leader_check_interval();
-            self.system.checkers.on_transfer(node, if repeats { once.max(TRANSFER_MAX) } else { once });
+        if inputs().any(|input| matches!(input, Input::ShutDown)) {
+            self.note_transfer(number);
         }
+    }
+
+    /// A leader begins to transfer leadership.
+    fn note_transfer(&mut self, number: usize) {
+        let (host, once) = (&self.hosts[number], self.leader_check_interval());
+        self.system
+            .checkers
+            .on_transfer(host.node, if host.own.retiring { once.max(TRANSFER_MAX) } else { once });
     }
 
     /// A write has begun, and the early messages of its turn have not left yet.
@@ -88,7 +93,11 @@ impl Simulation<'_, Cluster> {
         };
         let (result, persisted) = (rules.end(&turn), host.own.persistence.turn(&turn));
         let fine = rules.end_fine(&turn);
+        let transfers = accepts_transfer(replies, sent.iter().map(|sent| &sent.message));
         process.network().give_back(sent);
+        if transfers {
+            self.note_transfer(number);
+        }
         self.system.checkers.note(self.true_time(), result);
         self.fail_at_end(persisted.and(fine));
         self.check_admitted(number);
@@ -149,18 +158,5 @@ impl Simulation<'_, Cluster> {
     /// Keeps a violation until the end of the run. It may lead to a greater one, or follow from one.
     pub(super) fn fail_at_end(&mut self, result: Result<(), Finding>) {
         self.system.checkers.note_for_end(self.true_time(), result);
-    }
-}
-
-/// Whether an input makes a leader transfer leadership.
-fn asks_for_transfer(input: &Input) -> bool {
-    let is_transfer = |request: &Request| matches!(request, Request::TransferLeader { .. });
-    match input {
-        Input::ShutDown => true,
-        Input::Request { request, .. } => is_transfer(request),
-        Input::Deliver(message, _) => {
-            matches!(&message.body, Body::Forward { request, .. } if is_transfer(request))
-        }
-        _ => false,
     }
 }

@@ -9,7 +9,6 @@ use blixard_node::ids::NodeId;
 use blixard_node::input::Input;
 use blixard_node::message::Body;
 use blixard_node::notes::Note;
-use blixard_node::request::Request;
 use blixard_node::state::State;
 use blixard_node::stored::{EntryKind, LogEntry};
 use blixard_node::time::{Duration, Time};
@@ -32,7 +31,6 @@ const RETRY_MAX: Duration = Duration::from_millis(150);
 pub(super) struct Maintenance {
     /// The leader has had a reason to transfer leadership. It accepts no proposals meanwhile.
     may_transfer: bool,
-    is_asked_to_transfer: bool,
     shuts_down: bool,
     /// The voter that was last asked to take over during the shutdown, and when.
     successor: Option<(NodeId, Time)>,
@@ -47,12 +45,9 @@ pub(super) struct Maintenance {
 
 impl Rule for Maintenance {
     fn input(&mut self, now: Time, input: &Input) {
-        let transfers = |request: &Request| matches!(request, Request::TransferLeader { .. });
         match input {
             Input::ShutDown => self.shuts_down = true,
-            Input::Request { request, .. } => self.is_asked_to_transfer |= transfers(request),
             Input::Deliver(message, _) => match &message.body {
-                Body::Forward { request, .. } => self.is_asked_to_transfer |= transfers(request),
                 Body::Heartbeat(_) => drop(self.leased.entry(message.from).and_modify(|since| *since = now)),
                 Body::Raft(raft)
                     if matches!(type_of(message), Some(APPEND_RESPONSE | HEARTBEAT_RESPONSE)) =>
@@ -73,7 +68,8 @@ impl Rule for Maintenance {
             self.empty_learners = None;
             self.stalled = Stalled::default();
         }
-        self.may_transfer |= std::mem::take(&mut self.is_asked_to_transfer);
+        self.may_transfer |=
+            super::accepts_transfer(turn.replies, turn.sent.iter().map(|sent| &sent.message));
         let Some(state) = turn.node.state().filter(|_| turn.node.consensus().is_leader) else {
             return Ok(());
         };

@@ -44,7 +44,7 @@ use blixard_node::input::Input;
 use blixard_node::key::Credentials;
 use blixard_node::message::{Body, Heartbeat, HeartbeatAck, Message};
 use blixard_node::notes::Noted;
-use blixard_node::request::Reply;
+use blixard_node::request::{Reply, Response};
 use blixard_node::state::Vm;
 use blixard_node::stored::{Stored, WriteBatch};
 use blixard_node::time::{Duration, Time};
@@ -53,6 +53,19 @@ pub(crate) use shutdown::TRANSFER_MAX;
 
 use super::{Checkers, Finding, model};
 use crate::backends::network::Sent;
+
+/// Whether the replies or messages of a turn tell a client that leadership is being transferred.
+pub(crate) fn accepts_transfer<'a>(
+    replies: &'a [(Ticket, Reply)],
+    sent: impl Iterator<Item = &'a Message>,
+) -> bool {
+    let forwarded = sent.filter_map(|message| match &message.body {
+        Body::Forwarded { reply, .. } => Some(&**reply),
+        _ => None,
+    });
+    let mut replies = replies.iter().map(|(_, reply)| reply).chain(forwarded);
+    replies.any(|reply| matches!(reply, Ok(Response::Transferring { .. })))
+}
 
 /// A complete turn, with all its effects but early appends.
 pub(crate) struct Turn<'a> {

@@ -2,8 +2,10 @@
 //!
 //! A forgotten write otherwise shows only after a crash at the right time, and often only after a second fault.
 
+use blixard_node::effects::Event;
 use blixard_node::ids::NodeId;
 use blixard_node::message::Body;
+use blixard_node::state::ChangeKind;
 use blixard_node::stored::{Stored, WriteBatch};
 
 use super::{Finding, Turn};
@@ -94,6 +96,9 @@ impl Persistence {
         if let Some(problem) = turn.written.and_then(|batch| self.write(batch).err()) {
             return turn.wrong("persistence", problem);
         }
+        if self.stored.as_ref().is_some_and(|stored| would_forget_role(stored, turn)) {
+            return turn.wrong("persistence", "has changed a person's access, but a restart would undo that");
+        }
         match self.stored.as_ref().and_then(|stored| difference(stored, turn)) {
             Some(what) => {
                 turn.wrong("persistence", format!("has another {what} on its disk than in its memory"))
@@ -151,6 +156,20 @@ pub(crate) fn apply(stored: &mut Stored, batch: &WriteBatch) {
 pub(crate) fn end_of_log(stored: &Stored) -> (u64, u64) {
     let snapshot = stored.snapshot.as_ref().map(|snapshot| (snapshot.index, snapshot.term));
     stored.entries.last().map(|entry| (entry.index, entry.term)).max(snapshot).unwrap_or_default()
+}
+
+/// Whether the turn has applied a change of people that the disk does not show as committed.
+fn would_forget_role(stored: &Stored, turn: &Turn<'_>) -> bool {
+    let first = turn.events.iter().find_map(|event| match event {
+        Event::Applied { revision, .. } => Some(revision.0),
+        _ => None,
+    });
+    let Some((first, state)) = first.zip(turn.node.state()) else { return false };
+    let durable = stored.hard_state.commit.max(stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
+    let mut new = state.changes.iter().rev().take_while(|change| change.revision.0 >= first.max(durable + 1));
+    new.any(|change| {
+        matches!(change.kind, ChangeKind::RoleGranted | ChangeKind::AccessRevoked | ChangeKind::LoggedIn)
+    })
 }
 
 fn difference(stored: &Stored, Turn { node, sent, .. }: &Turn<'_>) -> Option<&'static str> {

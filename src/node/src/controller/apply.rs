@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::effects::Event;
 use crate::ids::Revision;
 use crate::probes::Probe;
+use crate::request::Write;
 use crate::state::sessions::Answer;
 use crate::stored::{HardState, Membership, Snapshot};
 
@@ -54,6 +55,9 @@ impl Controller {
             };
             if ctx.stop_if_below(command.level()) {
                 return;
+            }
+            if changes_people(&command) {
+                self.persist_commit(entry.index, ctx);
             }
             answer = self.apply_command(revision, &command, entry.term < self.consensus.term(), ctx);
         }
@@ -163,9 +167,8 @@ impl Controller {
         }
     }
 
-    /// Persists the commit index with an applied membership change. After a restart, the node must
-    /// apply the change before it takes part in an election. Otherwise it could win one with the
-    /// votes of the previous members.
+    /// Persists the commit index with an applied change of members or people, so that a restart does not undo it.
+    /// Otherwise the node could win an election with the votes of the previous members, or accept a revoked key.
     fn persist_commit(&mut self, index: u64, ctx: &mut Context<'_>) {
         self.hold_messages = true;
         let known = self.consensus.log().hard_state();
@@ -204,6 +207,11 @@ impl Controller {
         ctx.out.writes.snapshot_resets_log = true;
         self.consensus.raw().mut_store().restore(snapshot);
     }
+}
+
+fn changes_people(command: &Command) -> bool {
+    let Action::Client { write, .. } = &command.action else { return false };
+    matches!(write, Write::Grant { .. } | Write::Revoke { .. } | Write::LogIn { .. })
 }
 
 fn record_change(old: &Membership, new: &Membership, ctx: &mut Context<'_>) {

@@ -83,15 +83,17 @@ impl Node {
     /// Whether a message under the ID of a member gets no answer without that member's key.
     ///
     /// Anybody can learn a member's incarnation. The answer to such a message would go to the member, which would
-    /// believe it. A version without keys only learns who leads, and that the cluster needs a newer one.
+    /// believe it. A version without keys only learns who leads, and that the cluster needs a newer one. If no leader
+    /// has named the member yet, the answer could go to a stranger, so there is none.
     fn needs_key(&self, cluster: ClusterId, peer: Peer, body: &Body) -> bool {
         let is_ours = cluster == self.me.identity.cluster;
+        let is_old = |level| level < Level::KEYS && !self.is_unconfirmed(peer.node);
         match body {
             Body::Heartbeat(heartbeat) => {
-                !(is_ours && heartbeat.level < Level::KEYS && self.is_recorded(peer) && self.lists(peer.node))
+                !(is_ours && is_old(heartbeat.level) && self.is_recorded(peer) && self.lists(peer.node))
             }
             Body::Join(spec) => {
-                let is_outdated = spec.level() < Level::KEYS && spec.validate().is_ok();
+                let is_outdated = is_old(spec.level()) && spec.validate().is_ok();
                 self.is_recorded(peer) && !(is_outdated && (is_ours || cluster == ClusterId(0)))
             }
             _ => true,
@@ -184,7 +186,7 @@ impl Node {
             }
             return leader.join(peer, spec, credentials, ctx);
         }
-        // Anybody can use the ID of a host that no leader has named yet. A version without keys has its incarnation.
+        // An ID proves nothing. The sender must have the host's key or, in a version without keys, its incarnation.
         let is_that_host = has_right_key || self.is_recorded(peer);
         let needs_invite = self.hosts_have_keys() && !(self.lists(peer.node) && is_that_host);
         if needs_invite && credentials.invited_by.is_none() {

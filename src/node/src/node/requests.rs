@@ -45,7 +45,10 @@ impl Node {
                 RequestError::BelowLevel { what, needs, level: Level::FIRST, held_back_by: Vec::new() };
             return ctx.answer(requester, Err(error));
         }
+        // Until the end of the first turn, the replica has the roles of its snapshot.
+        let has_old_role = self.fresh && matches!(caller, Caller::Key(_));
         if let Request::Read { read, consistency: Consistency::Stale } = &request
+            && !has_old_role
             && self.controller.is_replica()
             && !is_left_behind
         {

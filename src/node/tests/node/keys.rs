@@ -4,7 +4,7 @@ use raft::eraftpb::{self, MessageType};
 
 use crate::agent_fixture::{CLUSTER, HOST, INSTANT, TestAgent};
 use crate::agent_joins::disk_of_voter_at;
-use crate::cluster::{Cluster, clock, config, key_of, turn_of};
+use crate::cluster::{Cluster, clock, config, key_of, proved, turn_of};
 use crate::prelude::*;
 
 const STRANGER: Key = Key([99; 32]);
@@ -128,6 +128,27 @@ fn stranger_with_the_id_of_a_named_host_needs_an_invite() {
 fn stranger_with_the_id_of_a_named_host_gets_no_redirect_as_an_old_version() {
     let heartbeat = Heartbeat { level: Level::RAISED, ..Cluster::three().0.heartbeat_of(1) };
     assert_eq!(answers_under_a_named_id(Body::Heartbeat(heartbeat), true), []);
+}
+
+/// The answer could go to the stranger or to the host, which would believe a refusal.
+#[test]
+fn stranger_with_the_incarnation_of_a_named_host_gets_no_answer_as_an_old_version() {
+    let (mut cluster, _, [follower, other]) = Cluster::three();
+    let (from, incarnation) = (NodeId(9), Incarnation(9));
+    let named = Member { key: Some(key_of(9)), ..Member::at(from, "nowhere:1") };
+    let members = vec![Member { incarnation: Some(incarnation), ..named }];
+    let redirect = Body::NotLeader { leader: None, members };
+    cluster.turn(follower, cluster.message_from(other, redirect.clone()));
+    // A member learns an incarnation only from its owner.
+    let ours = cluster.node(follower).identity().cluster;
+    cluster.turn(follower, proved(Message { cluster: ours, from, incarnation, body: redirect }));
+    let heartbeat = Body::Heartbeat(Heartbeat { level: Level::RAISED, ..cluster.heartbeat_of(1) });
+    let join = Body::Join(Box::new(config(9, &[1]).host.announcing(Level::RAISED)));
+    for (of, body) in [(ours, heartbeat), (ours, join.clone()), (ClusterId(0), join)] {
+        let message = Message { cluster: of, from, incarnation, body };
+        let out = effects(&mut cluster, follower, message.clone(), with_key(STRANGER));
+        assert_eq!(out.answers, [], "{message:?}");
+    }
 }
 
 /// A former voter whose replica still has host 2, and whose configuration names it. That host was removed since.

@@ -284,3 +284,70 @@ fn leader_that_is_cut_off_refuses_nobody() {
     cluster.run(secs(5));
     assert_eq!(cluster.replies[&ticket], Err(RequestError::NoLeader));
 }
+
+/// A cluster in which the owner of [`OWN`] is an admin.
+fn cluster_with_admin() -> (Cluster, u64, [u64; 2]) {
+    let (mut cluster, leader, followers) = Cluster::three();
+    cluster.run(secs(5));
+    cluster.write(grant("alice", UserRole::Admin, LOGIN)).unwrap();
+    let write = Request::Write { id: cluster.next_id(), write: log_in(OWN) };
+    ask(&mut cluster, leader, Caller::Key(LOGIN), write).unwrap();
+    (cluster, leader, followers)
+}
+
+#[test]
+fn admin_transfers_leadership_through_any_member() {
+    for is_direct in [true, false] {
+        let (mut cluster, leader, [follower, next]) = cluster_with_admin();
+        let (at, to) = (if is_direct { leader } else { follower }, NodeId(next));
+        let reply = ask(&mut cluster, at, Caller::Key(OWN), Request::TransferLeader { to: Some(to) });
+        assert_eq!((reply, cluster.leader()), (Ok(Response::Transferring { to }), Some(next)));
+    }
+}
+
+/// Its successor may have revoked the access.
+#[test]
+fn leader_that_is_cut_off_transfers_leadership_for_no_person() {
+    let (mut cluster, leader, _) = cluster_with_admin();
+    cluster.isolate(leader);
+    let ticket = cluster.request_by(leader, Caller::Key(OWN), Request::TransferLeader { to: None });
+    cluster.run(secs(5));
+    assert_eq!(cluster.replies[&ticket], Err(RequestError::NoLeader));
+    assert!(!cluster.has(leader, Probe::LeadershipTransferred));
+}
+
+#[test]
+fn transfer_waits_for_a_revocation_that_is_not_applied_yet() {
+    let mut leader = Setup { level: Level::NEWEST, ..Setup::new(&[1, 2, 3], 3) }.lead();
+    leader.write(grant("alice", UserRole::Admin, LOGIN)).unwrap().unwrap();
+    let id = RequestId { client: ClientId(2), sequence: 1, born: Revision(0) };
+    let request = |ticket, key, request| Input::Request {
+        ticket: Ticket(ticket),
+        caller: Caller::Key(key),
+        request: Box::new(request),
+    };
+    leader.turn(request(90, LOGIN, Request::Write { id, write: log_in(OWN) }));
+    leader.reply(90).unwrap().unwrap();
+    let (_, revocation) = leader.write_input(Write::Revoke { name: person("alice") });
+    leader.turn_of(vec![revocation, request(91, OWN, Request::TransferLeader { to: None })]);
+    assert_eq!(leader.reply(91), Some(Err(RequestError::UnknownCaller)));
+    assert_eq!(leader.transfer_targets, []);
+}
+
+#[test]
+fn restarted_voter_remembers_a_revocation_without_a_leader() {
+    let (mut cluster, leader, [follower, _]) = cluster_with_admin();
+    // An election writes the commit index, so a restart cannot forget the login.
+    cluster.request(leader, Request::TransferLeader { to: Some(NodeId(follower)) });
+    cluster.run(secs(5));
+    cluster.write(Write::Revoke { name: person("alice") }).unwrap();
+    cluster.run(secs(1));
+    cluster.isolate(leader);
+    cluster.crash(leader);
+    cluster.open(leader);
+    // The first request arrives before the log is applied.
+    for error in [RequestError::NoLeader, RequestError::UnknownCaller] {
+        let stale = Request::Read { read: Read::People, consistency: Consistency::Stale };
+        assert_eq!(ask(&mut cluster, leader, Caller::Key(OWN), stale), Err(error));
+    }
+}

@@ -10,6 +10,7 @@ use blixard_node::input::Input;
 use blixard_node::message::Body;
 use blixard_node::request::{ClusterView, Consistency, Reply, Request, Response, Write};
 use blixard_node::rng::Rng;
+use blixard_node::state::State;
 use blixard_node::state::sessions::Answer;
 
 use super::super::{Verdict, rules};
@@ -38,6 +39,8 @@ enum Fate {
         is_queued: bool,
     },
     Backup(Revision),
+    /// A person's transfer waits in the queue like a read.
+    Transfer(Option<NodeId>),
 }
 
 /// A write that was applied, with its caller and its answer.
@@ -56,6 +59,16 @@ pub(super) struct Clients {
 
 fn has_key(leader: &Leader) -> bool {
     leader.state().keyring.copies.iter().any(|copy| copy.reader.node == leader.id())
+}
+
+/// The answer of `me`, which is the only voter, to a request for a transfer.
+fn transfer(state: &State, caller: Option<Caller>, me: NodeId, to: Option<NodeId>) -> Reply {
+    permit(state, caller, UserRole::Admin)?;
+    match to {
+        None => Err(Error::LastHost { node: me }),
+        Some(to) if to == me => Ok(Response::Transferring { to }),
+        Some(node) => Err(Error::NotAVoter { node }),
+    }
 }
 
 fn reply(answer: &Answer) -> Reply {
@@ -93,10 +106,13 @@ impl Clients {
 
     fn fate(&mut self, Ask { caller, through, request }: &Ask, leader: &Leader) -> Fate {
         let (state, me, max) = (leader.state(), leader.id(), leader.node().config().limits.requests_max);
-        let is_queued =
-            |fate: &Fate| matches!(fate, Fate::Refused(_) | Fate::Proposed | Fate::Read { is_queued: true });
+        let is_queued = |fate: &Fate| {
+            matches!(
+                fate,
+                Fate::Refused(_) | Fate::Proposed | Fate::Transfer(_) | Fate::Read { is_queued: true }
+            )
+        };
         let is_full = self.open.values().filter(|(_, fate)| is_queued(fate)).count() >= max;
-        let as_admin = permit(state, *caller, UserRole::Admin);
         match *request {
             _ if matches!(caller, Some(Caller::User { node, .. }) if state.removed.contains(node)) => {
                 Fate::Answered(Err(Error::UnknownCaller))
@@ -107,19 +123,13 @@ impl Clients {
             Request::Backup { from } if through.is_none() && from > state.revision => {
                 Fate::Answered(Err(Error::NoLeader))
             }
-            Request::Backup { from } if through.is_none() => {
-                as_admin.map_or_else(|error| Fate::Answered(Err(error)), |_| Fate::Backup(from))
-            }
+            Request::Backup { from } if through.is_none() => permit(state, *caller, UserRole::Admin)
+                .map_or_else(|error| Fate::Answered(Err(error)), |_| Fate::Backup(from)),
             _ if is_full => Fate::Answered(Err(Error::Overloaded { what: String::new(), max: max as u64 })),
             Request::Backup { .. } => Fate::Answered(Err(Error::NoLeader)),
             Request::Read { .. } => Fate::Read { is_queued: true },
-            Request::TransferLeader { to } => as_admin.map_or_else(Fate::Refused, |_| {
-                Fate::Answered(match to {
-                    None => Err(Error::LastHost { node: me }),
-                    Some(to) if to == me => Ok(Response::Transferring { to }),
-                    Some(node) => Err(Error::NotAVoter { node }),
-                })
-            }),
+            Request::TransferLeader { to } if matches!(caller, Some(Caller::Key(_))) => Fate::Transfer(to),
+            Request::TransferLeader { to } => Fate::Answered(transfer(state, *caller, me, to)),
             Request::Write { id, ref write } => self.fate_of_write(*caller, id, write, leader),
         }
     }
@@ -204,6 +214,9 @@ impl Clients {
         let is_right = match (fate, &request) {
             (Fate::Answered(expected), _) => is(expected),
             (Fate::Refused(error), _) => is(Err(error)),
+            (Fate::Transfer(to), _) => {
+                leader.states.iter().any(|state| is(transfer(state, caller, leader.id(), to)))
+            }
             (Fate::Backup(from), _) => matches!(got, Ok(Response::Backup(backup)) if backup.index >= from.0),
             (Fate::Proposed, Request::Write { id, write }) => match self.done.get(id) {
                 Some((.., answer)) => is(reply(answer)),

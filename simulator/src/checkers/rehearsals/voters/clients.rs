@@ -65,11 +65,7 @@ impl Clients {
 
     pub(super) fn ask(&mut self, node: &Node, (caller, request): (Caller, Request), state: &State) -> Input {
         self.tickets += 1;
-        let is_at_leader = node.consensus().is_leader && request.level() <= node.level();
-        // A leader permits a transfer by the roles that it has applied.
-        let is_current = is_at_leader && node.revision() == state.revision;
-        let is_judged = is_current || !matches!(request, Request::TransferLeader { .. });
-        let is_admin = is_judged.then(|| super::is_admin(caller, state));
+        let is_admin = Some(super::is_admin(caller, state));
         let ask = Ask { host: node.id(), request: request.clone(), revision: state.revision, is_admin };
         self.open.insert(Ticket(self.tickets), ask);
         Input::Request { ticket: Ticket(self.tickets), caller, request: Box::new(request) }

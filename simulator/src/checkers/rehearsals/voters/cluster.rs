@@ -7,7 +7,6 @@ use blixard_node::input::Input;
 use blixard_node::key::Credentials;
 use blixard_node::message::{Body, Message};
 use blixard_node::probes::Probe;
-use blixard_node::request::Request;
 use blixard_node::time::{Duration, Now, Time, WallMs};
 
 use super::super::transcript::run_turn;
@@ -106,12 +105,12 @@ impl Cluster {
         }
         let (host, mut out) = (&mut self.hosts[at], Effects::default());
         let Some(node) = &mut host.node else { return Ok(()) };
-        if host.inbox.iter().any(is_transfer) {
-            self.terms[at].transferred = self.now;
-        }
         let joins: Vec<_> = host.inbox.iter().filter_map(announcement).collect();
         let late_leases = node.probes().count(Probe::AckTooLate);
         run_turn(node, Now { boot: self.now, wall: WallMs(0) }, host.inbox.drain(..), &mut out);
+        if turns::accepts_transfer(&out.replies, out.sends.iter().map(|(_, message)| message)) {
+            self.terms[at].transferred = self.now;
+        }
         let written = self.now + if out.writes.snapshot_part.is_some() { PART } else { Duration::ZERO };
         host.due = node.deadline().map(|due| due.max(written));
         // A leader's answers to itself do not cross the network. A late answer is a grant as well.
@@ -196,13 +195,4 @@ impl Cluster {
 fn announcement(input: &Input) -> Option<(NodeId, HostSpec)> {
     let Input::Deliver(message, _) = input else { return None };
     if let Body::Join(spec) = &message.body { Some((message.from, (**spec).clone())) } else { None }
-}
-
-fn is_transfer(input: &Input) -> bool {
-    let request = match input {
-        Input::Request { request, .. } => request,
-        Input::Deliver(message, _) if let Body::Forward { request, .. } = &message.body => request,
-        _ => return false,
-    };
-    matches!(**request, Request::TransferLeader { .. })
 }

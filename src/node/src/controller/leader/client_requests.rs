@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Leader;
 use super::leader_state::{ClientWrite, Purpose};
-use crate::access::UserRole;
+use crate::access::{Caller, UserRole};
 use crate::command::{Action, Placement};
 use crate::context::{Context, Requester};
 use crate::error::RequestError;
@@ -36,14 +36,25 @@ impl Leader<'_> {
             Request::Read { read, .. } => self.leader_state.reads.waiting.push((requester, read)),
             // Each member answers this by itself.
             Request::Backup { .. } => ctx.answer(requester, Err(RequestError::NoLeader)),
-            Request::TransferLeader { to } => {
-                if let Err(error) = self.state.permit(requester.caller, UserRole::Admin) {
-                    return self.forbid(requester, error, ctx);
-                }
-                let reply = self.transfer_leadership(to, ctx);
-                ctx.answer(requester, reply);
+            // Another leader may have changed the role of a person. Users of hosts have theirs from the host.
+            Request::TransferLeader { to } if matches!(requester.caller, Some(Caller::Key(_))) => {
+                self.leader_state.reads.transfers.push((requester, to));
             }
+            Request::TransferLeader { to } => self.answer_transfer(requester, to, ctx),
         }
+    }
+
+    /// Transfers leadership for a client, if the caller is an admin.
+    pub(super) fn answer_transfer(
+        &mut self,
+        requester: Requester,
+        to: Option<NodeId>,
+        ctx: &mut Context<'_>,
+    ) {
+        let permitted = self.state.permit(requester.caller, UserRole::Admin);
+        ctx.hit_if(permitted.is_err(), Probe::RequestForbidden);
+        let reply = permitted.and_then(|_| self.transfer_leadership(to, ctx));
+        ctx.answer(requester, reply);
     }
 
     /// Refuses a request that the caller's role does not permit.

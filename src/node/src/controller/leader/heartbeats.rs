@@ -90,8 +90,9 @@ impl Leader<'_> {
         }
         let reads = std::mem::take(&mut leader.reads.waiting);
         let refusals = std::mem::take(&mut leader.reads.refusals);
+        let transfers = std::mem::take(&mut leader.reads.transfers);
         let heartbeats = leader.leases.take_pending();
-        leader.reads.in_progress = Some(Confirmation { id, reads, refusals, heartbeats });
+        leader.reads.in_progress = Some(Confirmation { id, reads, refusals, transfers, heartbeats });
     }
 
     /// Renews the leases that waited for a confirmation. Returns the reads that waited for it: the
@@ -112,6 +113,9 @@ impl Leader<'_> {
             }
         }
         confirmation.refusals.into_iter().for_each(|(requester, error)| ctx.answer(requester, Err(error)));
+        for (requester, to) in confirmation.transfers {
+            self.answer_transfer(requester, to, ctx);
+        }
         confirmation.reads
     }
 }

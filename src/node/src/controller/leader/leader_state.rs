@@ -90,12 +90,14 @@ pub(crate) enum Task {
     ShareKeyring,
 }
 
-/// Reads, refusals and heartbeats that wait for a quorum to confirm that this node still leads. One
+/// Requests of clients that wait for a quorum to confirm that this node still leads. Only one
 /// confirmation is in progress at a time. It serves everything that arrived before it began.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     pub(crate) waiting: Vec<(Requester, Read)>,
     pub(crate) refusals: Vec<(Requester, RequestError)>,
+    /// Transfers of leadership that people ask for.
+    pub(crate) transfers: Vec<(Requester, Option<NodeId>)>,
     pub(crate) in_progress: Option<Confirmation>,
     confirmations: u64,
 }
@@ -106,6 +108,7 @@ pub(crate) struct Confirmation {
     pub(crate) id: u64,
     pub(crate) reads: Vec<(Requester, Read)>,
     pub(crate) refusals: Vec<(Requester, RequestError)>,
+    pub(crate) transfers: Vec<(Requester, Option<NodeId>)>,
     pub(crate) heartbeats: Vec<(NodeId, PendingHeartbeat)>,
 }
 
@@ -123,19 +126,20 @@ checkpointed! {
         6 RecordReports(node), 7 RecordVolumes(node), 8 AssignVms {}, 9 RaiseLevel {}, 10 SetLease {},
         11 ShareKeyring {}
     });
-    message!(ReadQueue { 1 waiting, 2 in_progress, 3 confirmations, 4 refusals });
-    message!(Confirmation { 1 id, 2 reads, 3 heartbeats, 4 refusals });
+    message!(ReadQueue { 1 waiting, 2 in_progress, 3 confirmations, 4 refusals, 5 transfers });
+    message!(Confirmation { 1 id, 2 reads, 3 heartbeats, 4 refusals, 5 transfers });
 }
 
 impl ReadQueue {
     pub(crate) fn len(&self) -> usize {
-        let confirming = self.in_progress.as_ref().map_or(0, |them| them.reads.len() + them.refusals.len());
-        self.waiting.len() + self.refusals.len() + confirming
+        let clients = |them: &Confirmation| them.reads.len() + them.refusals.len() + them.transfers.len();
+        let confirming = self.in_progress.as_ref().map_or(0, clients);
+        self.waiting.len() + self.refusals.len() + self.transfers.len() + confirming
     }
 
     /// Whether a client waits for the next confirmation.
     pub(crate) fn has_clients(&self) -> bool {
-        !self.waiting.is_empty() || !self.refusals.is_empty()
+        !self.waiting.is_empty() || !self.refusals.is_empty() || !self.transfers.is_empty()
     }
 
     /// An ID for the next confirmation, unique within the term.
@@ -204,6 +208,10 @@ impl LeaderState {
         }
         let refused = self.reads.in_progress.iter().flat_map(|confirmation| &confirmation.refusals);
         for (requester, _) in self.reads.refusals.iter().chain(refused) {
+            ctx.answer(*requester, Err(RequestError::NoLeader));
+        }
+        let transfers = self.reads.in_progress.iter().flat_map(|confirmation| &confirmation.transfers);
+        for (requester, _) in self.reads.transfers.iter().chain(transfers) {
             ctx.answer(*requester, Err(RequestError::NoLeader));
         }
         let confirming = self.reads.in_progress.into_iter().flat_map(|confirmation| confirmation.reads);

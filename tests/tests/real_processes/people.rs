@@ -5,11 +5,12 @@ use std::fs;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use blixard_tests::binary::blixard;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, wait};
 
 /// A user without rights on this machine.
 pub(crate) struct Person<'a> {
@@ -106,4 +107,30 @@ async fn person_may_do_what_the_role_permits_until_access_is_revoked() {
     root(&cluster, "cluster revoke alice");
     let (code, said) = alice.run("vm list");
     assert!(code == 8 && said.contains("BLX-ACCESS-001"), "{said}");
+}
+
+/// The others could have revoked the access meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_without_a_leader_ends_the_open_log_of_a_person() {
+    let mut cluster = Cluster::three().await;
+    for args in ["cluster cordon 2", "cluster cordon 3"] {
+        assert_eq!(root(&cluster, args).0, 0);
+    }
+    let follow = format!("vm logs {} --follow", cluster.run_vms(1).await[0]);
+    let Some(alice) = Person::new(&cluster, 54_323) else { return };
+    let (_, said) = root(&cluster, "cluster grant alice --role operator");
+    let login = said.split_whitespace().find(|word| word.starts_with("blxl1-")).expect(&said);
+    assert_eq!(alice.run(&format!("login {login}")).0, 0);
+    let mut log = alice.command(&follow).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    drop(alice);
+
+    let cut = Instant::now();
+    cluster.kill(2);
+    cluster.kill(3);
+    tokio::time::sleep(Duration::from_secs(20).saturating_sub(cut.elapsed())).await;
+    assert_eq!(log.try_wait().unwrap(), None, "it must outlast an election");
+    assert!(wait(&mut log).is_some_and(|status| !status.success()), "the log stays open");
+    let said = std::io::read_to_string(log.stderr.take().unwrap()).unwrap();
+    assert!(said.contains("no leader"), "{said}");
 }

@@ -26,7 +26,7 @@ use super::answers::{self, Answer};
 use super::login::Session;
 use super::server::Browser;
 use super::tickets::Ticket;
-use crate::api::guest::{Output, console, is_refusal, logs};
+use crate::api::guest::{Output, console, is_refusal, logs, while_permitted};
 
 /// The number of earlier lines with which a log begins.
 const LINES: u64 = 1_000;
@@ -62,7 +62,7 @@ impl Browser {
         let lines = logs::open(&session.api, request).await?.map(|chunk| {
             chunk.map(|chunk| json!({ "data": STANDARD.encode(chunk.data), "notice": chunk.notice }))
         });
-        Ok(self.stream(session.ticket, json!({}), Box::pin(lines), None))
+        Ok(self.stream(session, json!({}), Box::pin(lines), None))
     }
 
     pub(super) async fn console(&self, session: &Session, name: String) -> Result<Answer, Status> {
@@ -75,7 +75,7 @@ impl Browser {
         let number = self.dashboard.consoles.next.fetch_add(1, Ordering::Relaxed);
         self.dashboard.consoles.open().insert((session.ticket, number), keys);
         let lines = output.map(|chunk| chunk.map(|chunk| json!({ "data": STANDARD.encode(chunk.data) })));
-        Ok(self.stream(session.ticket, json!({ "console": number }), Box::pin(lines), Some(number)))
+        Ok(self.stream(session, json!({ "console": number }), Box::pin(lines), Some(number)))
     }
 
     pub(super) async fn keys(&self, session: &Session, console: u64, text: String) -> Result<Answer, Status> {
@@ -92,9 +92,11 @@ impl Browser {
     }
 
     /// Sends lines until they end, the page leaves, or the session may no longer read them.
-    fn stream(&self, ticket: Ticket, first: Value, lines: Output<Value>, console: Option<u64>) -> Answer {
+    fn stream(&self, session: &Session, first: Value, lines: Output<Value>, console: Option<u64>) -> Answer {
         let (sender, receiver) = mpsc::channel(1);
-        let browser = self.clone();
+        let (browser, ticket) = (self.clone(), session.ticket);
+        // A session has the role that this host knows, even if the host is cut off.
+        let lines = while_permitted(session.api.clone(), lines);
         tokio::spawn(async move {
             let ended = tokio::select! {
                 ended = browser.copy(Box::pin(once(Ok(first)).chain(lines)), &sender) => ended,

@@ -32,7 +32,7 @@ use blixard_proto::v1::{
     ConsoleInput, ConsoleOutput, ExecRequest, ExecResponse, LogsChunk, LogsRequest, SshInput, SshOutput,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::transport::Channel;
@@ -50,6 +50,9 @@ const CHUNKS_MAX: usize = 2;
 
 /// How often the role of a person with an open log, console or copy is checked.
 const PERMISSION_CHECK: Duration = Duration::from_secs(5);
+
+/// How long such a stream stays open while no leader confirms the role. An election takes less time.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(30);
 
 /// How long a VM's host may take to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -149,13 +152,17 @@ pub(super) fn while_permitted<T: Send + 'static>(
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// Ready when the caller is no operator any more.
+/// Ready when the caller is no operator any more, or when that has been unknown for too long. This host may be cut
+/// off from a leader that has taken the role away.
 async fn role_lost(api: &Api) -> Status {
+    let mut confirmed = Instant::now();
     loop {
         sleep(PERMISSION_CHECK).await;
-        // Without a leader, nobody can have taken the role away.
-        if let Some(refusal) = api.require(UserRole::Operator).await.err().filter(is_refusal) {
-            return refusal;
+        match timeout_at(confirmed + UNCONFIRMED_MAX, api.require(UserRole::Operator)).await {
+            Ok(Ok(())) => confirmed = Instant::now(),
+            Ok(Err(error)) if is_refusal(&error) => return error,
+            Ok(Err(_)) => {}
+            Err(_) => return status(&RequestError::NoLeader),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The stream to one peer: connect, send messages, and connect again when the connection breaks.
 //! A stream between workers ends when it is idle, and the next message opens a new one.
 
+use std::iter::from_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,10 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause. It is shorter than an election timeout, so a restarted peer gets messages in
 /// time.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// After a failure, messages of up to this age wait for the next attempt. So the last heartbeat leaves as soon
+/// as an outage ends: the next one could be too late.
+const FRESH_MAX: Duration = BACKOFF_MAX;
 
 /// How long connecting may take.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -54,14 +59,32 @@ pub(super) struct Dial {
     /// The peer has only connected to this node, and must not see its invite.
     pub(super) is_stranger: bool,
     pub(super) addresses: watch::Receiver<Address>,
+    /// The oldest message, if it has left the queue already.
+    pub(super) first: Option<Queued>,
     pub(super) messages: mpsc::Receiver<Queued>,
     pub(super) voters: watch::Receiver<Vec<NodeId>>,
     /// Notified when the peer connects to this node, which means that it is reachable again.
     pub(super) returned: Arc<Notify>,
     /// Whether the log says that the peer cannot be reached.
     pub(super) is_reported: bool,
-    /// Whether messages were dropped since the last attempt began.
-    pub(super) has_dropped: bool,
+}
+
+impl Dial {
+    /// Waits until there is a message to send. False if the queue is closed.
+    async fn has_message(&mut self) -> bool {
+        if self.first.is_none() {
+            self.first = self.messages.recv().await;
+        }
+        self.first.is_some()
+    }
+
+    /// Drops the messages that are older than [`FRESH_MAX`]. Drops all for a stranger, which could otherwise
+    /// cause several connections to any address with a single message.
+    fn drop_outdated(&mut self) {
+        let may_wait = !self.is_stranger && !self.messages.is_closed();
+        let mut waiting = self.first.take().into_iter().chain(from_fn(|| self.messages.try_recv().ok()));
+        self.first = waiting.find(|queued| may_wait && queued.since.elapsed() <= FRESH_MAX);
+    }
 }
 
 /// Keeps a stream to each peer.
@@ -73,21 +96,12 @@ pub(super) async fn keep(own: Own, connect: Connect, mut dials: mpsc::UnboundedR
 
 async fn keep_one(own: Own, connect: Connect, mut dial: Dial) {
     let mut backoff = BACKOFF_MIN;
-    loop {
-        // Connect only if the node has tried to send something since the last attempt.
-        let first = match std::mem::take(&mut dial.has_dropped) {
-            true => None,
-            false => dial.messages.recv().await,
-        };
-        if first.is_none() && dial.messages.is_closed() && dial.messages.is_empty() {
-            return;
-        }
+    while dial.has_message().await {
         let address = dial.addresses.borrow_and_update().clone();
         let began = tokio::time::Instant::now();
-        let ended = exchange(&own, &connect, &address, first, &mut dial).await;
-        // After a failure or a move, messages that the peer has not received are outdated.
-        while ended != Ended::Idle && dial.messages.try_recv().is_ok() {
-            dial.has_dropped = true;
+        let ended = exchange(&own, &connect, &address, &mut dial).await;
+        if ended != Ended::Idle {
+            dial.drop_outdated();
         }
         match ended {
             Ended::Closed => return,
@@ -120,22 +134,14 @@ async fn keep_one(own: Own, connect: Connect, mut dial: Dial) {
     }
 }
 
-/// Waits before the next attempt, and drops messages meanwhile.
-///
-/// Returns true at once if the peer connects to this node or has a new address: the answer to its
-/// first message must not be dropped.
+/// Waits before the next attempt. Returns true at once if the peer connects to this node or has a new address.
 async fn pause(backoff: Duration, dial: &mut Dial) -> bool {
-    let mut over = std::pin::pin!(tokio::time::sleep(backoff));
-    loop {
-        tokio::select! {
-            // Without `biased`, tokio picks a branch at random, and a simulation could not repeat
-            // it.
-            biased;
-            () = dial.returned.notified() => return true,
-            Ok(()) = dial.addresses.changed() => return true,
-            () = &mut over => return false,
-            Some(_) = dial.messages.recv() => dial.has_dropped = true,
-        }
+    tokio::select! {
+        // Without `biased`, tokio picks a branch at random, and a simulation could not repeat it.
+        biased;
+        () = dial.returned.notified() => true,
+        Ok(()) = dial.addresses.changed() => true,
+        () = tokio::time::sleep(backoff) => false,
     }
 }
 
@@ -151,13 +157,7 @@ enum Ended {
     Broken(String),
 }
 
-async fn exchange(
-    own: &Own,
-    connect: &Connect,
-    address: &Address,
-    first: Option<Queued>,
-    dial: &mut Dial,
-) -> Ended {
+async fn exchange(own: &Own, connect: &Connect, address: &Address, dial: &mut Dial) -> Ended {
     // Nothing shows that a stranger without a key is at the address that it has announced. A member there would
     // believe the answers if they came with this node's key.
     let connect = if dial.is_stranger && address.key.is_none() { &connect_without_key() } else { connect };
@@ -181,7 +181,7 @@ async fn exchange(
     if std::mem::take(&mut dial.is_reported) {
         tracing::info!(node = dial.peer.0, address = address.at, "reached a node again");
     }
-    let Dial { addresses, messages, voters, peer, is_stranger, .. } = dial;
+    let Dial { addresses, first, messages, voters, peer, is_stranger, .. } = dial;
     let stays_open = || !*is_stranger && voters.borrow().iter().any(|voter| [own.me, *peer].contains(voter));
     let mut call = std::pin::pin!(client.exchange(request));
     let ended = tokio::select! {
@@ -190,8 +190,9 @@ async fn exchange(
             let status = ended.err().unwrap_or_else(|| Status::unavailable("closed by the peer"));
             Ended::Broken(status.to_string())
         }
-        ended = pump(first, messages, frames, stays_open) => ended,
+        // The message that has brought a new address must not go to the old one.
         Ok(()) = addresses.changed() => Ended::Moved,
+        ended = pump(first, messages, frames, stays_open) => ended,
     };
     if ended != Ended::Idle {
         return ended;
@@ -207,7 +208,7 @@ async fn exchange(
 /// Sends messages to the stream until the queue is closed or idle. If the stream ends, this waits forever,
 /// because the call itself returns the error.
 async fn pump(
-    mut first: Option<Queued>,
+    first: &mut Option<Queued>,
     messages: &mut mpsc::Receiver<Queued>,
     frames: mpsc::Sender<PeerFrame>,
     stays_open: impl Fn() -> bool,
@@ -217,7 +218,7 @@ async fn pump(
             None => tokio::time::timeout(IDLE_MAX, messages.recv()).await,
             first => Ok(first),
         };
-        let Queued { message, room } = match next {
+        let Queued { message, room, .. } = match next {
             Ok(Some(queued)) => queued,
             Ok(None) => return Ended::Closed,
             Err(_) if stays_open() => continue,

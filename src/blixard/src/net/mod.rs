@@ -25,6 +25,8 @@ pub mod relay;
 #[cfg(not(madsim))]
 mod slots;
 #[cfg(not(madsim))]
+mod tcp;
+#[cfg(not(madsim))]
 mod tls;
 mod transport;
 #[cfg(not(madsim))]
@@ -44,6 +46,7 @@ use blixard_runtime::{AddressBook, Route};
 use link::Dial;
 pub use link::Own;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
@@ -118,6 +121,7 @@ struct Table {
 struct Queued {
     message: Message,
     room: OwnedSemaphorePermit,
+    since: Instant,
 }
 
 struct Link {
@@ -171,10 +175,13 @@ impl Peers {
     pub fn connected(&self, peer: Peer, address: Address, is_invited: bool) -> Option<Connected> {
         let mut table = self.table();
         let add = if is_invited { AddressBook::connected_with_invite } else { AddressBook::connected };
+        let key = address.key;
         if !add(&mut table.book, peer, address) {
             return None;
         }
-        if let Some(link) = table.links.get(&Route::Member(peer.node)) {
+        // A stranger with the ID of a member must not end the pauses between attempts to reach that member.
+        let has_key = |link: &&Link| link.address.borrow().key.is_none_or(|expected| Some(expected) == key);
+        if let Some(link) = table.links.get(&Route::Member(peer.node)).filter(has_key) {
             link.returned.notify_one();
         }
         drop(table);
@@ -285,7 +292,7 @@ fn queue(
     });
     let len = message_len(&message).min(QUEUE_BYTES_MAX) as u32;
     let room = Arc::clone(&link.free).try_acquire_many_owned(len);
-    room.is_ok_and(|room| link.queue.try_send(Queued { message, room }).is_ok())
+    room.is_ok_and(|room| link.queue.try_send(Queued { message, room, since: Instant::now() }).is_ok())
 }
 
 impl Link {
@@ -299,11 +306,11 @@ impl Link {
             peer,
             is_stranger: matches!(route, Route::Guest(_)),
             addresses,
+            first: None,
             messages,
             voters: peers.voters.subscribe(),
             returned: Arc::clone(&returned),
             is_reported: false,
-            has_dropped: false,
         });
         Self { queue, free: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)), address, returned }
     }
@@ -497,15 +504,45 @@ mod tests {
         assert_eq!(tries, [0, 500, 1_000, 1_500, 2_000, 2_500, 3_000]);
     }
 
-    #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn peer_that_restarted_is_answered_without_a_pause() {
-        let (tried, mut tries) = mpsc::unbounded_channel();
+    /// Peers whose connections are all refused, and the time of each attempt.
+    fn refused() -> (Peers, mpsc::UnboundedReceiver<Instant>) {
+        let (tried, tries) = mpsc::unbounded_channel();
         let connect: Connect = Arc::new(move |_| {
-            let _ = tried.send(tokio::time::Instant::now());
+            let _ = tried.send(Instant::now());
             Box::pin(async { Err("refused".into()) })
         });
-        let (mut peers, keep) = Peers::new(own(), connect, Metrics::default());
+        let (peers, keep) = Peers::new(own(), connect, Metrics::default());
         tokio::spawn(keep);
+        (peers, tries)
+    }
+
+    #[tokio::test(flavor = "current_thread", start_paused = true)]
+    async fn answer_to_a_stranger_is_tried_once() {
+        let (mut peers, tries) = refused();
+        let guest = Peer { node: NodeId(9), incarnation: Incarnation(1) };
+        let _stream = peers.connected(guest, Address { key: Some(Key([9; 32])), ..at("g:1") }, false);
+        peers.answer(guest, message());
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(tries.len(), 1);
+    }
+
+    #[tokio::test(flavor = "current_thread", start_paused = true)]
+    async fn only_the_key_of_a_member_ends_a_pause() {
+        for (key, attempts) in [(Key([9; 32]), 1), (Key([2; 32]), 2)] {
+            let (mut peers, tries) = refused();
+            peers.directory(vec![Member { key: Some(Key([2; 32])), ..Member::at(NodeId(2), "b:1") }]);
+            peers.send(NodeId(2), message());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let peer = Peer { node: NodeId(2), incarnation: Incarnation(1) };
+            let _stream = peers.connected(peer, Address { key: Some(key), ..at("b:1") }, false);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            assert_eq!(tries.len(), attempts);
+        }
+    }
+
+    #[tokio::test(flavor = "current_thread", start_paused = true)]
+    async fn peer_that_restarted_is_answered_without_a_pause() {
+        let (mut peers, mut tries) = refused();
         peers.directory(vec![Member::at(NodeId(2), "b:1")]);
         for _ in 0..500 {
             peers.send(NodeId(2), message());

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
-use super::transport::TCP_CONNECT_MAX;
+use super::tcp;
 use super::{Address, Peers, Tls};
 
 /// The protocol that the caller names in the TLS handshake.
@@ -64,7 +64,7 @@ impl PacketStream {
             return Err(io::Error::other("the member directory has no key for it"));
         };
         let member = Membership::of(key, peers)?;
-        let stream = timeout(TCP_CONNECT_MAX, TcpStream::connect(&at)).await??;
+        let stream = tcp::connect(&at).await?;
         stream.set_nodelay(true)?;
         set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MAX_MS)?;
         let tls = tls.for_protocol(PROTOCOL);

@@ -10,13 +10,11 @@ use std::time::Duration;
 
 #[cfg(not(madsim))]
 use hyper_util::rt::TokioIo;
-#[cfg(not(madsim))]
-use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Address, KeyPair, Peers};
 #[cfg(not(madsim))]
-use super::{connection::AnyStream, tls::Tls};
+use super::{connection::AnyStream, tcp, tls::Tls};
 
 pub use tonic::transport::server::Router;
 
@@ -57,11 +55,6 @@ const KEEPALIVE: Duration = Duration::from_millis(500);
 
 /// How long the answer to a keepalive may take.
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(1);
-
-/// How long a TCP connection may take. Another attempt is faster than waiting for TCP, which repeats the
-/// first packet after a second.
-#[cfg(not(madsim))]
-pub(super) const TCP_CONNECT_MAX: Duration = Duration::from_millis(500);
 
 /// The largest size of an answer's part that was received and not read.
 const WINDOW_LEN: u32 = 64 << 10;
@@ -132,7 +125,7 @@ pub(super) async fn dial(address: &Address, tls: &Tls) -> io::Result<AnyStream> 
 #[cfg(not(madsim))]
 async fn dial_buffered(address: &Address, tls: &Tls, buffer: usize) -> io::Result<AnyStream> {
     let connect = async || {
-        let stream = tokio::time::timeout(TCP_CONNECT_MAX, TcpStream::connect(&address.at)).await??;
+        let stream = tcp::connect(&address.at).await?;
         stream.set_nodelay(true).map(|()| tokio::io::BufReader::with_capacity(buffer, stream))
     };
     let is_expected = |key| address.key.is_none_or(|expected| expected == key);

@@ -55,6 +55,12 @@ fn directory(first: u64) -> Vec<Member> {
 
 /// Two workers, connected in memory.
 fn pair(delay: Duration) -> (Peers, Receiver) {
+    pair_after_outage(delay, Duration::ZERO)
+}
+
+/// The same, but attempts to connect time out if they begin during the outage.
+fn pair_after_outage(delay: Duration, outage: Duration) -> (Peers, Receiver) {
+    let healed = tokio::time::Instant::now() + outage;
     let receiver = Receiver { delay, complete: watch::Sender::default() };
     let (accept, accepted) = mpsc::channel::<std::io::Result<_>>(8);
     let server = tonic::transport::Server::builder().add_service(PeerServiceServer::new(receiver.clone()));
@@ -65,7 +71,13 @@ fn pair(delay: Duration) -> (Peers, Receiver) {
     });
     let connect: Connect = Arc::new(move |address| {
         let connector = connector.clone();
-        Box::pin(async move { Ok(endpoint(&address.at)?.connect_with_connector(connector).await?) })
+        Box::pin(async move {
+            if tokio::time::Instant::now() < healed {
+                sleep(BACKOFF_MAX).await;
+                return Err("timed out".into());
+            }
+            Ok(endpoint(&address.at)?.connect_with_connector(connector).await?)
+        })
     });
     let own = Own { me: NodeId(1), address: "a:1".into(), invite: None };
     let (mut peers, keep) = Peers::new(own, connect, Metrics::default());
@@ -90,6 +102,23 @@ async fn idle_stream_ends_and_the_next_message_opens_another() {
     send(&mut peers, &[short, short, long, long]).await;
     assert_eq!(*receiver.complete.borrow(), [vec![1, 2, 3], vec![4]]);
     assert_eq!(receiver.open_streams(), 0);
+}
+
+#[tokio::test(flavor = "current_thread", start_paused = true)]
+async fn last_message_of_an_outage_arrives_and_older_ones_do_not() {
+    let (mut peers, receiver) = pair_after_outage(Duration::ZERO, Duration::from_millis(1_400));
+    let heartbeat = Duration::from_millis(400);
+    send(&mut peers, &[heartbeat, heartbeat, heartbeat, IDLE_MAX * 2]).await;
+    assert_eq!(*receiver.complete.borrow(), [[4]]);
+}
+
+#[tokio::test(flavor = "current_thread", start_paused = true)]
+async fn first_message_after_a_move_goes_to_the_new_address() {
+    let (mut peers, receiver) = pair(Duration::ZERO);
+    send(&mut peers, &[Duration::from_secs(1)]).await;
+    peers.found(PEER, "c:1".into());
+    send(&mut peers, &[Duration::from_secs(1), IDLE_MAX * 2]).await;
+    assert_eq!(receiver.complete.borrow().last(), Some(&vec![1, 2]));
 }
 
 #[tokio::test(flavor = "current_thread", start_paused = true)]

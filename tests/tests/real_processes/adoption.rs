@@ -12,10 +12,10 @@ use super::journal::Run;
 use super::processes::boot_time;
 
 /// Length of a lease, as in the default settings of a cluster.
-pub(crate) const LEASE: Duration = Duration::from_secs(8);
+pub(crate) const LEASE: Duration = Duration::from_secs(3);
 
 /// The longest time for killing a VM after its lease has ended.
-pub(crate) const KILL_GRACE: Duration = Duration::from_secs(2);
+pub(crate) const KILL_GRACE: Duration = Duration::from_secs(1);
 
 /// The shortest time without a leader after which members start an election: the election timeout
 /// of a second, less the time since the last heartbeat.
@@ -47,7 +47,7 @@ pub(crate) async fn moved_in_time(
     for (name, run) in &moved {
         let runs = cluster.journals.runs(name);
         let first = runs.iter().find(|run| run.token == before[name].token).unwrap();
-        let (died, again) = (first.last.saturating_sub(since), run.began - since);
+        let (died, again) = (first.last.saturating_sub(since), run.began.saturating_sub(since));
         eprintln!("{name}: died after {died:.2?}, and ran elsewhere after {again:.2?}");
         assert!(died < LEASE + KILL_GRACE, "{name} ran longer than its lease");
         assert_ne!(run.host, before[name].host);
@@ -125,8 +125,8 @@ async fn vms_of_a_suspended_daemon_are_dead_before_they_run_elsewhere() {
     let victim = cluster.leader().await;
     let hit = on_host(&before, victim);
 
-    let stopped = boot_time();
     cluster.signal(victim, Signal::STOP);
+    let stopped = boot_time();
     let moved = moved_in_time(&cluster, &before, &hit, stopped).await;
 
     // The daemon resumes when its host is already marked lost.

@@ -20,9 +20,9 @@ async fn vms_continue_after_the_majority_was_lost() {
     cluster.caller().create_and_start(&pinned[0], stays).await;
     cluster.until_alive(&pinned).await;
     let before = cluster.living(&names);
-    let since = boot_time();
     [1, 2].into_iter().for_each(|id| cluster.signal(id, Signal::STOP));
-    tokio::time::sleep(LEASE + KILL_GRACE + Duration::from_secs(2)).await;
+    let since = boot_time();
+    tokio::time::sleep(3 * (LEASE + KILL_GRACE)).await;
     let silent = boot_time() - cluster.living(&pinned)["pinned"].last;
     assert!(silent < Duration::from_secs(2), "the pinned VM has executed nothing for {silent:.1?}");
     let frozen = cluster.living(&names);

@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
-use super::adoption::{moved_in_time, on_host, pids};
-use super::cluster::{Cluster, Place, all_well};
+use serde_json::Value;
+
+use super::adoption::{KILL_GRACE, moved_in_time, on_host, pids};
+use super::cluster::{Cluster, Place, all_well, draw};
+use super::dashboard::cli;
 use super::network::{Network, in_network};
 use super::processes::boot_time;
 
@@ -64,6 +67,42 @@ async fn interrupt(network: Network, leads: Option<bool>) {
     cluster.journals.assert_never_twice();
 }
 
+#[test]
+#[ignore = "measures for two minutes"]
+fn hosts_get_a_lease_soon_after_short_outages() {
+    std::thread::scope(|scope| {
+        for leads in [false, true].repeat(3) {
+            let Some(network) = Network::new(3) else { return };
+            scope.spawn(move || in_network(network, move |network| interrupt_often(network, leads)));
+        }
+    });
+}
+
+async fn interrupt_often(network: Network, leads: bool) {
+    let cluster = Cluster::three_at(Place { network: Some(network), ..Place::default() }).await;
+    for _ in 0..15 {
+        // Outages begin at any moment between two heartbeats.
+        tokio::time::sleep(Duration::from_millis(3_500 + draw() % 1_000)).await;
+        cluster.network().interrupt(&[cluster.member(leads).await], OUTAGE).await;
+    }
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let times: Vec<_> = (1..=3).flat_map(|host| times_without_lease(&cluster, host)).collect();
+    println!("the host led: {leads}; milliseconds without a lease: {times:?}");
+    let longest = Duration::from_millis(times.into_iter().max().expect("the outages end leases"));
+    assert!(longest < KILL_GRACE, "after {longest:?} without a lease, a host can be marked lost");
+}
+
+/// The milliseconds from each end of a host's lease to its next one.
+fn times_without_lease(cluster: &Cluster, host: u64) -> Vec<u64> {
+    let why: Value = serde_json::from_str(&cli(cluster, &format!("why host {host} -o json"))).unwrap();
+    let times_of = |text: String| {
+        let lines = why["history"]["lines"].as_array().unwrap().iter();
+        lines.filter(move |line| line["text"] == text).map(|line| line["at_ms"].as_u64().unwrap())
+    };
+    let ends = times_of(format!("the lease of host {host} ended"));
+    ends.zip(times_of(format!("host {host} got a lease again"))).map(|(end, next)| next - end).collect()
+}
+
 /// Partitions a leader or a follower in each way. All clusters run at once, because the tests
 /// mostly wait.
 fn partition_all(partitions: &[(Partition, bool)]) {
@@ -84,13 +123,12 @@ async fn partition_host(network: Network, partition: Partition, leads: bool) {
     let hit = on_host(&before, victim);
 
     eprintln!("partition of host {victim}: {partition:?}; it led: {leads}");
-    let since = boot_time();
     match partition {
         Partition::Complete => cluster.network().connect(victim, false),
         Partition::Inbound => cluster.network().drop_inbound(victim),
         Partition::Outbound => cluster.network().drop_outbound(victim),
     }
-    let moved = moved_in_time(&cluster, &before, &hit, since).await;
+    let moved = moved_in_time(&cluster, &before, &hit, boot_time()).await;
 
     match partition {
         Partition::Complete => cluster.network().connect(victim, true),

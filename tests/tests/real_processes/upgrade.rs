@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::adoption::{KILL_GRACE, LEASE, pids};
+use super::adoption::pids;
 use super::churn::work;
 use super::client::{Client, spec};
 use super::cluster::{Cluster, all_well, draw};
@@ -112,7 +112,8 @@ async fn restart_with(cluster: &mut Cluster, id: u64, binary: &Path, before: &BT
 
 /// Checks the VMs when every deadline has passed that the previous process can have set.
 async fn assert_untouched(cluster: &Cluster, before: &BTreeMap<String, Run>) {
-    tokio::time::sleep(LEASE + KILL_GRACE).await;
+    // Older versions have a lease of 8 seconds, and a kill grace of 2.
+    tokio::time::sleep(Duration::from_secs(10)).await;
     let names: Vec<String> = before.keys().cloned().collect();
     assert_eq!(pids(&cluster.living(&names)), pids(before), "a VM ended or moved");
     cluster.journals.assert_never_twice();

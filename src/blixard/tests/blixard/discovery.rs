@@ -295,10 +295,10 @@ async fn lost_host_finds_the_only_member_that_it_knows_at_a_new_address_without_
     nodes.stop(2);
     nodes.start(3, 3, &["--peer", &peer]);
     nodes.start(4, 4, &["--peer", &peer]);
-    let is_follower = |member: &&v1::Member| member.role() == v1::Role::Voter && member.healthy;
-    nodes
-        .until_status(1, "two more voters", |status| status.members.iter().filter(is_follower).count() == 2)
-        .await;
+    // The status lists them as voters earlier, during the joint change. Until its end, host 1 is needed.
+    for id in [3, 4] {
+        nodes.until_logged(id, "voters=[n1, n3, n4] outgoing=[]").await;
+    }
     // Host 2 knows neither of the hosts that can lead now.
     nodes.stop(1);
     nodes.until_status(3, "another leader", |status| status.leader > Some(1)).await;

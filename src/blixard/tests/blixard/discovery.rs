@@ -10,7 +10,6 @@ use crate::member_channel;
 use crate::nodes::Nodes;
 use blixard::discovery::{Candidate, Discovery, Logged};
 use blixard_node::ids::{ClusterId, NodeId};
-use blixard_proto::v1;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;

@@ -397,6 +397,7 @@ impl Checkers {
             }
             self.requests.applied(id, &write, answer).map_err(|found| found.index(revision.0))?;
         }
+        effect.unreported.into_iter().for_each(|host| self.volumes.unreported(host));
         if let Some(host) = effect.lost {
             self.volumes.lost(host);
             leases::marked_lost(host, revision, &self.single_run, |vm| self.replay.is_pinned(vm))?;

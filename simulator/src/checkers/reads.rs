@@ -125,19 +125,14 @@ fn shows_volumes(state: &State, of: Option<&VmName>, views: &[VolumeView]) -> bo
         .flat_map(|(node, all)| all.iter().map(move |kept| (&kept.vm, node, kept.bytes, kept.written)));
     let mut kept: Vec<_> = kept.filter(|(vm, ..)| of.is_none_or(|of| of == *vm)).collect();
     kept.sort_unstable();
-    let has_not_reported = |node| {
-        state
-            .hosts
-            .get(node)
-            .is_some_and(|host| host.volumes.is_none() && !host.lost && host.incarnation.0 != 0)
-    };
+    let room = Room::of(state);
     let has_usage = |view: &VolumeView| match state.vms.get(&view.vm).map(|vm| (home(vm), vm)) {
         None => view.usage == VolumeUsage::Deleted,
         Some((Some(home), _)) => {
             view.usage == if home == view.node { VolumeUsage::Used } else { VolumeUsage::Old }
         }
         Some((None, vm)) => {
-            let is_known = keepers(state, vm) == [view.node] && !vm.hosts.iter().any(has_not_reported);
+            let is_known = keepers(state, vm) == [view.node] && room.silent_host(vm).is_none();
             view.usage == if is_known { VolumeUsage::Used } else { VolumeUsage::Unclear }
         }
     };

@@ -140,6 +140,8 @@ impl Facts {
 pub(super) struct Effect {
     /// A host was marked lost.
     pub(super) lost: Option<NodeId>,
+    /// A host was marked lost or removed, and has never reported its volumes.
+    pub(super) unreported: Option<NodeId>,
     /// A VM was deleted.
     pub(super) deleted: Option<(VmId, Deletion)>,
     /// The VMs that got another spec while they had no host.
@@ -203,6 +205,9 @@ impl Replay {
             Action::Client { write: Write::MarkHostLost { node }, .. } if is_awaited(node) => Some(*node),
             _ => None,
         };
+        let dropped = if let Action::DropHost { node } = command.action { Some(node) } else { None };
+        let unreported =
+            lost.or(dropped).filter(|node| state.hosts.get(node).is_some_and(|host| host.volumes.is_none()));
         let write = match &command.action {
             Action::Client { id, write, .. } => Some((*id, write, model::writes::answer(state, write))),
             _ => None,
@@ -254,6 +259,7 @@ impl Replay {
         self.note_versions(revision, names)?;
         Ok(Effect {
             lost,
+            unreported,
             deleted,
             updated,
             seen,

@@ -46,6 +46,12 @@ impl Volumes {
         self.lost.insert(host);
     }
 
+    /// A host is lost or removed before its first report, so the cluster cannot know its volumes. The model of
+    /// placement says which VMs must still wait for it.
+    pub(super) fn unreported(&mut self, host: NodeId) {
+        self.newest.retain(|_, (newest, _)| *newest != host);
+    }
+
     /// `blind` means that deletions may have been missed. `stay` means that the cluster's level is high
     /// enough for VMs to stay with their volumes.
     pub(super) fn take(&mut self, truth: &Truth, blind: bool, stay: bool) -> Result<(), Finding> {

@@ -14,7 +14,7 @@
 //! | 4 | pinned VMs: they run on without a lease; leases that become shorter; VMs stay with their volumes; VMs can be moved by hand; starts wait for room; priorities and groups of VMs |
 //! | 5 | VMs move while they run |
 //! | 6 | a VM that moves while it runs keeps others of its group away from its next host, too; no volumes move to a host that leaves |
-//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network; stores with a journal; ended pinned VMs stay on lost hosts; all members wake up lost hosts; moved and imported volumes count before the first start; specs are sent in parts |
+//! | 7 | health checks; updates of running VMs; pauses on request; balloons; the private network; stores with a journal; ended pinned VMs stay on lost hosts; all members wake up lost hosts; moved and imported volumes count before the first start; specs are sent in parts; VMs with old volumes wait for lost hosts that have not reported theirs |
 //!
 //! A host announces its level with a label. Versions of level 1 store and forward labels that they
 //! do not know, so all replicas have the same state.
@@ -44,6 +44,8 @@ impl Level {
     pub const ENDED_PINS: Self = Self(7);
     /// The first level whose deletions and removals of hosts consider volumes that a VM has not run with yet.
     pub const NEW_VOLUMES: Self = Self(7);
+    /// The first level whose VMs wait for a lost host that has not reported its volumes, instead of using old ones.
+    pub const UNREPORTED_VOLUMES: Self = Self(7);
     /// The first level whose hosts [wake up](crate::message::HeartbeatAck::wake) lost ones.
     pub const WAKES_LOST: Self = Self(7);
     /// The first level whose hosts [collect](crate::message::Heartbeat::collected) specs from several answers.

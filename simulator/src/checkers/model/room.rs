@@ -128,11 +128,17 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// An earlier host of the VM that has yet to report its volumes.
-    pub(super) fn silent_host(&self, vm: &Vm) -> Option<NodeId> {
+    /// An earlier host of the VM that has yet to report its volumes. A lost one counts only if the VM would
+    /// otherwise start with volumes that it did not use last.
+    pub(in crate::checkers) fn silent_host(&self, vm: &Vm) -> Option<NodeId> {
+        let keepers = keepers(self.state, vm);
+        let has_old = keepers.len() == 1 && keepers.first() != vm.last_host.as_ref();
+        let lost_counts = has_old && self.state.level >= Level::UNREPORTED_VOLUMES;
         vm.hosts.iter().copied().find(|node| {
             let host = self.state.hosts.get(node);
-            host.is_some_and(|host| host.volumes.is_none() && !host.lost && host.incarnation.0 != 0)
+            host.is_some_and(|host| {
+                host.volumes.is_none() && (lost_counts || !host.lost && host.incarnation.0 != 0)
+            })
         })
     }
 

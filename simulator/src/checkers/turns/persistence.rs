@@ -19,11 +19,13 @@ pub(crate) struct Persistence {
     stored: Option<Stored>,
     /// The parts of the next snapshot.
     parts: Vec<u8>,
+    /// The number of removed hosts after the previous turn of the process.
+    removed: Option<usize>,
 }
 
 impl Persistence {
     pub(crate) fn of(stored: Stored) -> Self {
-        Self { stored: Some(stored), parts: Vec::new() }
+        Self { stored: Some(stored), ..Self::default() }
     }
 
     pub(crate) fn stored(&self) -> Option<&Stored> {
@@ -99,6 +101,12 @@ impl Persistence {
         if self.stored.as_ref().is_some_and(|stored| would_forget_role(stored, turn)) {
             return turn.wrong("persistence", "has changed a person's access, but a restart would undo that");
         }
+        let removed = turn.node.state().map(|state| state.removed.len());
+        let has_removed =
+            std::mem::replace(&mut self.removed, removed).is_some_and(|old| Some(old) < removed);
+        if has_removed && self.stored.as_ref().is_some_and(|stored| would_forget_turn(stored, turn)) {
+            return turn.wrong("persistence", "has removed a host, but a restart would undo that");
+        }
         match self.stored.as_ref().and_then(|stored| difference(stored, turn)) {
             Some(what) => {
                 turn.wrong("persistence", format!("has another {what} on its disk than in its memory"))
@@ -158,14 +166,28 @@ pub(crate) fn end_of_log(stored: &Stored) -> (u64, u64) {
     stored.entries.last().map(|entry| (entry.index, entry.term)).max(snapshot).unwrap_or_default()
 }
 
+/// The newest entry that the disk shows as committed.
+fn committed(stored: &Stored) -> u64 {
+    stored.hard_state.commit.max(stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index))
+}
+
+/// The first entry or snapshot that the turn has applied.
+fn first_applied(turn: &Turn<'_>) -> Option<u64> {
+    turn.events.iter().find_map(|event| match event {
+        Event::Applied { revision, .. } | Event::Restored { revision, .. } => Some(revision.0),
+        _ => None,
+    })
+}
+
+/// Whether the disk shows nothing as committed that the turn has applied.
+fn would_forget_turn(stored: &Stored, turn: &Turn<'_>) -> bool {
+    first_applied(turn).is_some_and(|first| committed(stored) < first)
+}
+
 /// Whether the turn has applied a change of people that the disk does not show as committed.
 fn would_forget_role(stored: &Stored, turn: &Turn<'_>) -> bool {
-    let first = turn.events.iter().find_map(|event| match event {
-        Event::Applied { revision, .. } => Some(revision.0),
-        _ => None,
-    });
-    let Some((first, state)) = first.zip(turn.node.state()) else { return false };
-    let durable = stored.hard_state.commit.max(stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
+    let Some((first, state)) = first_applied(turn).zip(turn.node.state()) else { return false };
+    let durable = committed(stored);
     let mut new = state.changes.iter().rev().take_while(|change| change.revision.0 >= first.max(durable + 1));
     new.any(|change| {
         matches!(change.kind, ChangeKind::RoleGranted | ChangeKind::AccessRevoked | ChangeKind::LoggedIn)

@@ -56,7 +56,7 @@ impl Controller {
             if ctx.stop_if_below(command.level()) {
                 return;
             }
-            if changes_people(&command) {
+            if changes_access(&command) {
                 self.persist_commit(entry.index, ctx);
             }
             answer = self.apply_command(revision, &command, entry.term < self.consensus.term(), ctx);
@@ -209,9 +209,12 @@ impl Controller {
     }
 }
 
-fn changes_people(command: &Command) -> bool {
-    let Action::Client { write, .. } = &command.action else { return false };
-    matches!(write, Write::Grant { .. } | Write::Revoke { .. } | Write::LogIn { .. })
+fn changes_access(command: &Command) -> bool {
+    matches!(
+        command.action,
+        Action::DropHost { .. }
+            | Action::Client { write: Write::Grant { .. } | Write::Revoke { .. } | Write::LogIn { .. }, .. }
+    )
 }
 
 fn record_change(old: &Membership, new: &Membership, ctx: &mut Context<'_>) {

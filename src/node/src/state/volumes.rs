@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use super::apply::Apply;
-use super::{State, Vm};
+use super::{Host, State, Vm};
 use crate::error::RequestError;
 use crate::ids::{Generation, NodeId};
 use crate::level::Level;
@@ -62,13 +62,15 @@ impl State {
         if self.level < Level::VOLUMES {
             return VolumePlace::Anywhere;
         }
-        let is_unknown = |node: &&NodeId| {
-            self.hosts.get(node).is_some_and(|host| host.volumes.is_none() && !host.lost && host.has_joined())
-        };
-        if let Some(node) = vm.hosts.iter().find(is_unknown) {
+        let keepers: Vec<NodeId> = self.keepers(&vm.name).collect();
+        // Only a VM that is known to have volumes waits for a lost host, which may have newer ones.
+        let may_be_old = self.level >= Level::UNREPORTED_VOLUMES
+            && matches!(keepers[..], [only] if vm.last_host != Some(only));
+        let is_unknown =
+            |host: &Host| host.volumes.is_none() && (may_be_old || host.has_joined() && !host.lost);
+        if let Some(node) = vm.hosts.iter().find(|node| self.hosts.get(node).is_some_and(is_unknown)) {
             return VolumePlace::Unknown(*node);
         }
-        let keepers: Vec<NodeId> = self.keepers(&vm.name).collect();
         match keepers[..] {
             [] => VolumePlace::Anywhere,
             [only] => VolumePlace::On(only),
@@ -90,7 +92,9 @@ impl VolumePlace {
                 ))
             }
             Self::Unclear(_) => Some("does not hold its volumes, others do".into()),
-            Self::Unknown(unknown) => Some(format!("has to wait until {unknown} has reported its volumes")),
+            Self::Unknown(unknown) => Some(format!(
+                "has to wait until {unknown} has reported its volumes, or for \"blixard volume choose\""
+            )),
         }
     }
 }

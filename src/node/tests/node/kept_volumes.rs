@@ -117,9 +117,38 @@ fn vm_waits_for_hosts_that_have_not_reported_since_an_upgrade() {
     state.raise_level();
     record(&mut state, 2, &[]);
     let rejected = place(&state, "db").unwrap_err();
-    assert_eq!(rejected[0].1, "has to wait until n1 has reported its volumes");
+    assert_eq!(
+        rejected[0].1,
+        "has to wait until n1 has reported its volumes, or for \"blixard volume choose\""
+    );
     record(&mut state, 1, &["db"]);
     assert_eq!(place(&state, "db"), Ok(NodeId(1)));
+}
+
+/// The VM has run on host 1, and runs on host 2 when the level rises. Host 2 is lost before it reports.
+fn lost_during_upgrade(kept_by_first: &[&str]) -> TestState {
+    let mut state = TestState::new(1);
+    state.add_host(2, host().announcing(Level::NEWEST));
+    state.run("db", spec(), 1);
+    state.stop_and_confirm("db");
+    state.start("db", 2);
+    state.raise_level();
+    record(&mut state, 1, kept_by_first);
+    state.mark_lost(2);
+    state
+}
+
+#[test]
+fn vm_does_not_return_to_old_volumes_if_its_host_is_lost_before_it_reports() {
+    let mut state = lost_during_upgrade(&["db"]);
+    assert!(place(&state, "db").unwrap_err()[0].1.starts_with("has to wait until n2 has reported"));
+    choose(&mut state, "db", 1).unwrap();
+    assert_eq!(place(&state, "db"), Ok(NodeId(1)));
+}
+
+#[test]
+fn vm_without_known_volumes_moves_if_its_host_is_lost_before_it_reports() {
+    assert_eq!(place(&lost_during_upgrade(&[]), "db"), Ok(NodeId(1)));
 }
 
 #[test]

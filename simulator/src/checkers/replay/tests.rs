@@ -164,7 +164,8 @@ fn lost_host_is_in_the_effect() {
     let mut replay = Replay::default();
     cluster.feed(&mut replay).expect("holds");
     cluster.run(Action::MarkHostLost { node: NodeId(1) });
-    assert_eq!(cluster.feed(&mut replay), Ok(Effect { lost: Some(NodeId(1)), ..Effect::default() }));
+    let host = Some(NodeId(1));
+    assert_eq!(cluster.feed(&mut replay), Ok(Effect { lost: host, unreported: host, ..Effect::default() }));
 }
 
 #[test]

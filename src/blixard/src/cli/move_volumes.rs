@@ -38,7 +38,7 @@ pub(super) async fn run(
         (Wanted::Stopped, None) => return Ok(None),
     };
     let stopped = match (before.wanted, generation) {
-        (Wanted::Stopped, None) => before.clone(),
+        (Wanted::Stopped, None) if before.assigned.is_none() => before.clone(),
         _ => reach_from(client, output, (&name, generation), Goal::Stopped).await?,
     };
     output.progress(&format!("{name}: copying its volumes from node {} to node {}", from.0, to.0));

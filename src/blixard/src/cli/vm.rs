@@ -465,6 +465,9 @@ async fn wait_for(
         if *id.get_or_insert(vm.id) != vm.id || (goal.is_deleted() && !vm.deleting) {
             return if goal.is_deleted() { Ok(None) } else { Err(changed("was deleted and created again")) };
         }
+        // Others may have started and stopped the VM since. Its host can still act on that start.
+        let may_start = goal == Goal::Stopped && vm.assigned.is_some();
+        let generation = if may_start { vm.generation.0 } else { generation };
         if let Some(outcome) = outcome(&vm, generation, goal) {
             return outcome.map(|()| Some(vm));
         }

@@ -236,6 +236,21 @@ fn command_that_waits_reports_the_state_and_gives_up() {
     "#]]);
 }
 
+/// The host could still start the VM for a moment, and write to volumes that a move has copied already.
+#[test]
+fn stop_waits_until_the_host_has_seen_later_changes() {
+    let cli = TestCli::new();
+    cli.run("vm create web --config vm.toml");
+    cli.state(|state| state.stopped_meanwhile = true);
+    cli.show("vm stop web --timeout 300ms");
+    cli.check(&expect![[r#"
+        $ vm stop web --timeout 300ms
+        err: web: waiting for node 2 to act on it
+        err: error[BLX-CLI-003]: VM "web" has not stopped yet, and --timeout is over. The cluster continues. Current state: waiting for node 2 to act on it.
+        exit: 6
+    "#]]);
+}
+
 #[test]
 fn events_and_ports_of_vms() {
     let cli = TestCli::new();

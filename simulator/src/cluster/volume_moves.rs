@@ -220,6 +220,9 @@ impl Simulation<'_, Cluster> {
         match open.step {
             Step::Look => Some(Step::Stop),
             Step::AwaitStop if vm.phase != Phase::Stopped => Some(Step::AwaitStop),
+            Step::AwaitStop if vm.observed_generation < vm.generation && vm.assigned.is_some() => {
+                Some(Step::AwaitStop)
+            }
             Step::AwaitStop if open.restarts => Some(Step::Start),
             Step::AwaitStop => {
                 let is_other = |host: &usize| {

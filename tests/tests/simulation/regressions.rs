@@ -87,3 +87,12 @@ fn cluster_with_one_voter_keeps_its_leader() {
     scenario.workload.vms = 1;
     holds(&scenario, 10_103_144_259_410_187_487, "no leader");
 }
+
+/// The search mutates these scenarios. Shrinking can leave a limit that only the original run meets.
+#[test]
+fn regressions_allow_the_usual_time_for_the_recovery() {
+    let usual = blixard_node::time::Duration::from_secs(120);
+    for scenario in load_all("tests/regressions") {
+        assert!(scenario.run.liveness >= usual, "remove run.liveness from {}", scenario.name);
+    }
+}

@@ -26,7 +26,7 @@ async fn try_twice(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let attempt = || TcpStream::connect(addresses);
     let (mut first, mut second) = (pin!(attempt()), pin!(attempt()));
     match timeout(SECOND_AFTER, &mut first).await {
-        // The kernel has given up its ARP requests. It sends another one only for a new packet.
+        // The kernel's ARP requests have timed out. It sends another one only for a new packet.
         Ok(Err(error)) if error.kind() == io::ErrorKind::HostUnreachable => second.await,
         Ok(ended) => ended,
         Err(_) => tokio::select! {

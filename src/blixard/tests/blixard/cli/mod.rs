@@ -251,6 +251,23 @@ fn stop_waits_until_the_host_has_seen_later_changes() {
     "#]]);
 }
 
+/// Another client has started and stopped the VM, and its host has seen only the start.
+#[test]
+fn move_copies_nothing_until_the_host_has_seen_the_stop() {
+    let cli = TestCli::new();
+    cli.run("vm create web --config vm.toml");
+    cli.state(|state| state.stopped_meanwhile = true);
+    cli.run("vm start web --no-wait");
+    cli.state(|state| state.vms.get_mut("web").unwrap().volumes_on = Some(2));
+    cli.show("vm move web --to 1 --timeout 300ms");
+    cli.check(&expect![[r#"
+        $ vm move web --to 1 --timeout 300ms
+        err: web: waiting for node 2 to act on it
+        err: error[BLX-CLI-003]: VM "web" has not stopped yet, and --timeout is over. The cluster continues. Current state: waiting for node 2 to act on it.
+        exit: 6
+    "#]]);
+}
+
 #[test]
 fn events_and_ports_of_vms() {
     let cli = TestCli::new();

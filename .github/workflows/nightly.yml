@@ -128,6 +128,25 @@ jobs:
       - name: The predictions of what-if come true in 20 clusters
         run: cargo test --locked --workspace --test real_processes measurements::what_if -- --ignored --nocapture
 
+  slow-tests:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    # Network namespaces need root.
+    container:
+      image: rust:1.95-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install -y --no-install-recommends iproute2 qemu-system-x86
+      - name: Real daemons in partitions, short outages and random faults
+        run: >-
+          cargo test --locked --workspace --test real_processes
+          -- --ignored --nocapture --test-threads 1 partitions:: random_faults::
+      - name: A thousand starts and stops leave nothing behind
+        run: |
+          cargo test --locked --workspace --test real_processes -- --ignored --nocapture leftovers::
+          cargo test --locked --workspace --test blixard -- --ignored --nocapture --test-threads 1 after_1000_starts
+
   bugs:
     runs-on: ubuntu-latest
     timeout-minutes: 180

@@ -328,6 +328,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         transport,
         runs: Some(runs),
     };
+    let named_peers = args.peers.clone();
     let beside = move |node: NodeHandle, peers: Peers| async move {
         let serve_metrics = async {
             if let Some(port) = metrics {
@@ -335,6 +336,8 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
             }
         };
         let discover = async {
+            // From now on, a peer with an ID may also be the new address of a known member.
+            discovery.fixed = named_peers;
             if !discovery.is_empty() {
                 discovery::monitor(discovery, node.clone(), peers.clone()).await;
             }

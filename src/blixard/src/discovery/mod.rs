@@ -121,6 +121,11 @@ impl Discovery {
         self.fixed.is_empty() && self.sources.is_empty()
     }
 
+    /// Whether a candidate can be an address of `node`.
+    fn may_find(&self, node: NodeId) -> bool {
+        !self.sources.is_empty() || self.fixed.iter().any(|peer| peer.expected.is_none_or(|id| id == node))
+    }
+
     /// All current candidates without duplicates: first the fixed addresses, then those from
     /// sources. A source that fails is skipped, with a warning in the log.
     pub async fn candidates(&mut self) -> Vec<Candidate> {

@@ -42,7 +42,7 @@ pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
 async fn find_moved(discovery: &mut Discovery, cluster: ClusterId, members: &[Member], peers: &Peers) {
     let mut missing: Vec<NodeId> = Vec::new();
     for node in members.iter().map(|member| member.node).filter(|node| *node != discovery.me) {
-        let Some(address) = peers.address(node) else { continue };
+        let Some(address) = peers.address(node).filter(|_| discovery.may_find(node)) else { continue };
         let answer = ask::one(&discovery.connect, address).await;
         if !answer.is_ok_and(|answer| answer.node == node && answer.cluster == cluster) {
             missing.push(node);

@@ -161,7 +161,13 @@ async fn exchange(own: &Own, connect: &Connect, address: &Address, dial: &mut Di
     // Nothing shows that a stranger without a key is at the address that it has announced. A member there would
     // believe the answers if they came with this node's key.
     let connect = if dial.is_stranger && address.key.is_none() { &connect_without_key() } else { connect };
-    let channel = match tokio::time::timeout(CONNECT_MAX, connect(address.clone())).await {
+    let connected = tokio::select! {
+        biased;
+        // Messages for the new address would be outdated before a hung process at the old one times out.
+        Ok(()) = dial.addresses.changed() => return Ended::Moved,
+        connected = tokio::time::timeout(CONNECT_MAX, connect(address.clone())) => connected,
+    };
+    let channel = match connected {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Ended::Broken(root_cause(&*error)),
         Err(_) => return Ended::Broken(format!("no connection within {CONNECT_MAX:?}")),

@@ -285,6 +285,20 @@ async fn worker_finds_its_leader_after_both_have_moved() {
 }
 
 #[tokio::test]
+async fn worker_finds_its_moved_leader_through_a_peer_with_an_id() {
+    let mut nodes = Nodes::new();
+    let peer = nodes.address(1);
+    nodes.start(1, 1, &[]);
+    nodes.start(2, 2, &["--peer", &peer]);
+    nodes.until_members(2, 2).await;
+    nodes.stop_all();
+    nodes.start(1, 11, &[]);
+    nodes.until_members(11, 2).await;
+    nodes.start(2, 12, &["--peer", &format!("1:{}", nodes.address(11))]);
+    nodes.until_members(12, 2).await;
+}
+
+#[tokio::test]
 async fn lost_host_finds_the_only_member_that_it_knows_at_a_new_address_without_discovery() {
     let mut nodes = Nodes::new();
     let peer = nodes.address(1);

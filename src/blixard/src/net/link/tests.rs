@@ -14,6 +14,8 @@ use crate::metrics::Metrics;
 use crate::net::{Peers, endpoint};
 
 const PEER: NodeId = NodeId(2);
+/// An address at which connecting never ends.
+const HUNG: &str = "hung:1";
 
 /// A peer that takes some time for each message.
 #[derive(Clone)]
@@ -72,6 +74,9 @@ fn pair_after_outage(delay: Duration, outage: Duration) -> (Peers, Receiver) {
     let connect: Connect = Arc::new(move |address| {
         let connector = connector.clone();
         Box::pin(async move {
+            if address.at == HUNG {
+                std::future::pending::<()>().await;
+            }
             if tokio::time::Instant::now() < healed {
                 sleep(BACKOFF_MAX).await;
                 return Err("timed out".into());
@@ -119,6 +124,16 @@ async fn first_message_after_a_move_goes_to_the_new_address() {
     peers.found(PEER, "c:1".into());
     send(&mut peers, &[Duration::from_secs(1), IDLE_MAX * 2]).await;
     assert_eq!(receiver.complete.borrow().last(), Some(&vec![1, 2]));
+}
+
+#[tokio::test(flavor = "current_thread", start_paused = true)]
+async fn hung_process_at_the_old_address_delays_no_message_for_the_new_one() {
+    let (mut peers, receiver) = pair(Duration::ZERO);
+    peers.found(PEER, HUNG.into());
+    send(&mut peers, &[Duration::from_secs(1)]).await;
+    peers.found(PEER, "c:1".into());
+    send(&mut peers, &[IDLE_MAX * 2]).await;
+    assert_eq!(*receiver.complete.borrow(), [[1]]);
 }
 
 #[tokio::test(flavor = "current_thread", start_paused = true)]

@@ -169,13 +169,12 @@ impl Known {
     }
 
     pub(super) fn apply_policy(&mut self, run: Run, exit: Exit, fact: Fact, now: Time) {
-        let Some(told) = self.told.as_ref().filter(|_| self.has_lease) else {
+        if !self.has_lease {
             self.exit = Some((run, exit, fact));
             return;
-        };
-        if told.run != run {
-            return;
         }
+        // A run that was taken from the host never starts again, so its exit delays nothing.
+        let Some(told) = self.told.as_ref().filter(|told| told.run == run) else { return };
         let is_final = match spec(told).restart {
             RestartPolicy::Always => false,
             RestartPolicy::OnFailure => exit == Exit::PoweredOff,

@@ -3,13 +3,15 @@
 //! A member also asks again when it is refused while it runs. A single faulty member must not end
 //! the others, so a refusal counts only if another member confirms it when it is asked.
 
+use std::collections::BTreeSet;
+
 use crate::context::{Context, Me};
 use crate::effects::Event;
 use crate::hypervisor::truncate_reason;
 use crate::ids::{ClusterId, NodeId};
 use crate::key::{Key, NO_INVITE};
 use crate::level::Level;
-use crate::member::{self, Member};
+use crate::member::{self, MEMBERS_MAX, Member};
 use crate::message::Body;
 use crate::probes::Probe;
 use crate::state::State;
@@ -58,12 +60,15 @@ pub(crate) struct Join {
     repeat_later: Duration,
     /// The member to ask next: the leader that the last answer named, or a member that has refused earlier.
     leader: Option<NodeId>,
-    /// The number of requests without a hint so far. The next one goes to the next known member.
+    /// The number of a member's requests without a hint so far. The next one goes to the next known member.
     tries: usize,
     /// The number of redirects since the last pause.
     redirects: u32,
-    /// Members from answers and from discovery.
+    /// Members from the configuration, from answers and from discovery, until the node has joined.
     members: Vec<Member>,
+    /// The addresses that a new node asks next. Its sources may each give another address for a member, and any of
+    /// them may be outdated. So an address keeps its turn even if `members` no longer has it.
+    untried: Vec<Member>,
     /// The node has joined no later than this. A new process does not know an earlier time.
     member_since: Time,
 }
@@ -72,7 +77,7 @@ checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
         10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 refused_below,
-        17 refused_earlier, 18 member_since, 19 has_warned
+        17 refused_earlier, 18 member_since, 19 has_warned, 20 untried
     });
 }
 
@@ -108,6 +113,7 @@ impl Join {
             tries: 0,
             redirects: 0,
             members,
+            untried: Vec::new(),
             member_since: now,
         }
     }
@@ -150,7 +156,8 @@ impl Join {
     ) {
         if std::mem::take(&mut self.begins) {
             ctx.out.writes.identity = Some(ctx.me.identity);
-            ctx.out.directory = Some(ctx.me.config.peers.clone());
+            self.add_peers(ctx.me);
+            ctx.out.directory = Some(self.members.clone());
         }
         if !self.is_asking() {
             return self.repeat(ctx, leader);
@@ -172,8 +179,25 @@ impl Join {
         // Only another member can confirm a refusal.
         let leader = leader.filter(|_| (is_first_try || is_served) && self.refused_by.is_none());
         let leader = self.leader.take().or(leader).filter(|leader| *leader != me);
-        let lists = [&self.members[..], known, &ctx.me.config.peers];
-        let mut known: Vec<NodeId> = lists.into_iter().flatten().map(|member| member.node).collect();
+        let to = match self.is_member(ctx.me) {
+            true => Some(self.next_known(leader, known, replica, ctx.me)),
+            false => leader.or_else(|| self.next_untried(ctx)),
+        };
+        if let Some(to) = to {
+            self.asked = Some(to);
+            announce(to, ctx);
+        }
+    }
+
+    /// The node that a member asks: `leader`, or else each one that it knows in turn.
+    fn next_known(
+        &mut self,
+        leader: Option<NodeId>,
+        known: &[Member],
+        replica: Option<&State>,
+        me: &Me,
+    ) -> NodeId {
+        let mut known: Vec<NodeId> = known.iter().chain(&me.config.peers).map(|member| member.node).collect();
         // The replica may be newer than the directory.
         let more: Vec<_> = replica
             .iter()
@@ -181,18 +205,48 @@ impl Join {
             .filter(|host| !known.contains(host))
             .collect();
         known.extend(more);
+        let me = me.identity.node;
         // If the list grows, the node's own turn may come again at once.
         let mut turns = (self.tries..).take(known.len()).map(|turn| known[turn % known.len()]);
         let next = || turns.find(|node| *node != me || self.asked != Some(me));
         // The only member of a cluster sends the request to itself.
-        let Some(to) = leader.or_else(next).or((ctx.me.identity.cluster != ClusterId(0)).then_some(me))
-        else {
-            return;
-        };
+        let to = leader.or_else(next).unwrap_or(me);
         self.tries += usize::from(leader.is_none());
-        self.asked = Some(to);
         self.knows_one = known.iter().all(|node| [me, to].contains(node));
-        announce(to, ctx);
+        to
+    }
+
+    /// The member that a new node asks without a hint. The network gets the address whose turn it is.
+    ///
+    /// A node that the last redirect does not name may have been removed, and must not see the invite. It keeps
+    /// its place in the queue until another redirect names it.
+    fn next_untried(&mut self, ctx: &mut Context<'_>) -> Option<NodeId> {
+        let named: BTreeSet<_> = ctx.me.config.peers.iter().chain(&self.members).map(|it| it.node).collect();
+        if self.untried.len() >= MEMBERS_MAX {
+            self.untried.retain(|member| named.contains(&member.node));
+        }
+        self.queue_addresses(ctx.me);
+        let place = self.untried.iter().position(|member| named.contains(&member.node))?;
+        let next = self.untried.remove(place);
+        let (to, before) = (next.node, self.members.clone());
+        member::merge(&mut self.members, vec![next]);
+        if self.members != before {
+            ctx.out.directory = Some(self.members.clone());
+        }
+        Some(to)
+    }
+
+    fn queue_addresses(&mut self, me: &Me) {
+        let others = me.config.peers.iter().chain(&self.members).filter(|it| it.node != me.identity.node);
+        member::append_new_addresses(&mut self.untried, others);
+    }
+
+    fn add_peers(&mut self, me: &Me) {
+        for peer in &me.config.peers {
+            if self.members.iter().all(|member| member.node != peer.node) {
+                self.members.push(peer.clone());
+            }
+        }
     }
 
     /// A welcome does not prove that the state has this process's address and capacity. It may answer an
@@ -232,16 +286,15 @@ impl Join {
     /// Anybody can get into the results of discovery, and could use this node's invite. So an invited node takes
     /// only new addresses of the members that it knows. Those have to prove their keys.
     pub(crate) fn add_discovered(&mut self, mut found: Vec<Member>, ctx: &mut Context<'_>) {
-        if self.members.is_empty() {
-            self.members.clone_from(&ctx.me.config.peers);
-        }
         let before = self.members.clone();
-        let is_known = |found: &Member| before.iter().any(|known| known.node == found.node);
+        self.add_peers(ctx.me);
+        let is_known = |found: &Member| self.members.iter().any(|known| known.node == found.node);
         ctx.hit_if(!found.iter().all(is_known), Probe::FoundWhileJoining);
         if is_invited(ctx.me) {
             found.retain(is_known);
         }
         member::merge(&mut self.members, found);
+        self.queue_addresses(ctx.me);
         if self.members != before {
             ctx.out.directory = Some(self.members.clone());
         }
@@ -261,6 +314,7 @@ impl Join {
                 if !members.is_empty() {
                     ctx.out.directory = Some(members.clone());
                     self.members = members;
+                    self.queue_addresses(ctx.me);
                 }
                 if leader.is_none() && from != ctx.id() {
                     // Nobody can welcome the node now.
@@ -281,6 +335,7 @@ impl Join {
                 if !self.is_member(ctx.me) {
                     // From now on, only the leader's directory says who is a member.
                     self.members.clear();
+                    self.untried.clear();
                     self.member_since = ctx.now.boot;
                     ctx.me.identity.cluster = cluster;
                     ctx.out.writes.identity = Some(ctx.me.identity);

@@ -62,6 +62,14 @@ pub(crate) fn merge(known: &mut Vec<Member>, newer: Vec<Member>) {
     }
 }
 
+/// Appends the entries whose address `queue` does not have for that node, as long as there is room.
+pub(crate) fn append_new_addresses<'a>(queue: &mut Vec<Member>, entries: impl Iterator<Item = &'a Member>) {
+    let mut queued: BTreeSet<_> = queue.iter().map(|member| (member.node, member.address.as_str())).collect();
+    let new = entries.filter(|member| queued.insert((member.node, &member.address)));
+    let new: Vec<_> = new.take(MEMBERS_MAX.saturating_sub(queue.len())).cloned().collect();
+    queue.extend(new);
+}
+
 /// Adds the members that another one has named. Existing entries stay as they are, because a faulty
 /// member could name wrong addresses for all voters. Entries that no leader has named yet are
 /// `unconfirmed`, and any member may correct them.
@@ -89,7 +97,7 @@ pub(crate) fn merge_named_by(
 /// The longest address, in bytes: a DNS name with its port is shorter.
 pub const ADDRESS_LEN_MAX: usize = 300;
 /// The largest number of members in a message.
-const MEMBERS_MAX: usize = 10_000;
+pub(crate) const MEMBERS_MAX: usize = 10_000;
 
 /// Checks the address of a member.
 ///

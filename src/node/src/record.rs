@@ -20,7 +20,7 @@ use crate::time::{Now, Time};
 
 /// The version of the encoding of checkpoints and frames. It rises with each change that another version
 /// would misread.
-pub const RECORD_VERSION: u32 = 5;
+pub const RECORD_VERSION: u32 = 6;
 
 /// A node between two turns.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -214,12 +214,92 @@ fn joining_node_also_asks_discovered_members_and_publishes_new_addresses_once() 
     assert!(agent.join_targets().contains(&4) && agent.join_targets().contains(&1));
 }
 
-#[test]
-fn invited_node_ignores_answers_in_the_name_of_a_leader_without_a_known_key() {
+/// A node with an invite of member 1, at the address of [`members`].
+fn invited() -> TestAgent {
     let (mut agent, mut config) = (TestAgent::joining(&[1]), config(HOST.0, &[1]));
     config.peers[0].key = Some(key_of(1));
     let now = Now { boot: agent.now, wall: WallMs(0) };
     agent.node = Node::open(config, 1, Stored::default(), now).unwrap();
+    agent
+}
+
+fn with_key(node: u64, address: &str) -> Member {
+    Member { key: Some(key_of(node)), ..Member::at(NodeId(node), address) }
+}
+
+/// The entries of the directory to which the next requests to join go. Before each one, `from` names `named`.
+fn asked_despite_redirects(agent: &mut TestAgent, from: u64, named: &[Member]) -> Vec<Member> {
+    let mut asked = Vec::new();
+    for _ in 0..10 {
+        agent.deliver(from, Body::NotLeader { leader: None, members: named.to_vec() });
+        agent.run(SECOND);
+        let to = NodeId(*agent.join_targets().last().unwrap());
+        asked.extend(agent.directory.iter().flatten().find(|member| member.node == to).cloned());
+    }
+    asked
+}
+
+#[test]
+fn old_directory_hides_no_address_from_a_joining_node() {
+    let mut agent = TestAgent::joining(&[1, 2]);
+    agent.run(INSTANT).turn(Input::Discovered { members: vec![Member::at(NodeId(2), "found:7001")] });
+    let asked = asked_despite_redirects(&mut agent, 1, &[Member::at(NodeId(2), "named:7001")]);
+    for address in ["named:7001", "found:7001", &members(&[2])[0].address] {
+        assert!(asked.contains(&Member::at(NodeId(2), address)), "{address} is not in {asked:?}");
+    }
+}
+
+#[test]
+fn joining_node_asks_a_member_that_only_one_of_two_old_directories_names() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT);
+    for _ in 0..8 {
+        match *agent.join_targets().last().unwrap() {
+            1 => agent.deliver(1, not_leader(None, &[1, 2, 3])).run(SECOND),
+            2 => agent.deliver(2, not_leader(None, &[1, 2, 4])).run(SECOND),
+            _ => agent.run(SECOND),
+        };
+    }
+    let asked = agent.join_targets();
+    assert!(asked.contains(&3) && asked.contains(&4), "{asked:?}");
+}
+
+#[test]
+fn joining_node_does_not_ask_a_member_that_the_last_redirect_has_dropped() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT).deliver(1, not_leader(None, &[1, 2, 3])).deliver(1, not_leader(None, &[1, 2]));
+    let asked = agent.run(SECOND * 6).join_targets();
+    assert!(asked.contains(&2) && !asked.contains(&3), "{asked:?}");
+}
+
+#[test]
+fn joining_node_asks_its_peer_again_although_redirects_fill_its_queue() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT);
+    for first in [10_000, 20_000] {
+        let named: Vec<_> = (first..first + 10_000).collect();
+        agent.deliver(1, not_leader(None, &named));
+    }
+    agent.run(SECOND * 2);
+    assert_eq!(agent.join_targets(), [1, 1, 20_000]);
+}
+
+#[test]
+fn invited_node_asks_at_discovered_addresses_only_with_a_known_key() {
+    let mut agent = invited();
+    let named = [with_key(2, "named:7001")];
+    agent.run(INSTANT).deliver(1, Body::NotLeader { leader: None, members: named.to_vec() });
+    let found = [1, 2, 3].map(|node| Member::at(NodeId(node), "found:7001"));
+    agent.turn(Input::Discovered { members: found.into() });
+    let asked = asked_despite_redirects(&mut agent, 1, &named);
+    assert!([1, 2].iter().all(|node| asked.contains(&with_key(*node, "found:7001"))), "{asked:?}");
+    assert!(asked.iter().all(|member| member.key.is_some()), "{asked:?}");
+    assert!(!agent.join_targets().contains(&3));
+}
+
+#[test]
+fn invited_node_ignores_answers_in_the_name_of_a_leader_without_a_known_key() {
+    let mut agent = invited();
     agent.run(INSTANT).deliver(1, not_leader(Some(NodeId(3)), &[]));
     agent.deliver(3, not_leader(Some(NodeId(4)), &[4]));
     assert_eq!(agent.join_targets(), [1, 3]);

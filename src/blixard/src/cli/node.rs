@@ -328,7 +328,7 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
         transport,
         runs: Some(runs),
     };
-    let named_peers = args.peers.clone();
+    let named_peers: Vec<_> = args.peers.iter().filter(|peer| peer.expected.is_some()).cloned().collect();
     let beside = move |node: NodeHandle, peers: Peers| async move {
         let serve_metrics = async {
             if let Some(port) = metrics {
@@ -336,10 +336,8 @@ async fn serve(args: NodeArgs) -> Result<End, Failure> {
             }
         };
         let discover = async {
-            // From now on, a peer with an ID may also be the new address of a known member.
-            discovery.fixed = named_peers;
-            if !discovery.is_empty() {
-                discovery::monitor(discovery, node.clone(), peers.clone()).await;
+            if !discovery.is_empty() || !named_peers.is_empty() {
+                discovery::monitor(discovery, named_peers, node.clone(), peers.clone()).await;
             }
         };
         let guests = hypervisor::guests::upkeep::run(node.guests(), guests_dir, node.sink());

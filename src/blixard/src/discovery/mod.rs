@@ -66,6 +66,7 @@ pub struct Found {
 }
 
 /// The discovery of one node.
+#[derive(Clone)]
 pub struct Discovery {
     /// This node.
     pub me: NodeId,
@@ -95,7 +96,7 @@ impl std::fmt::Debug for Discovery {
 }
 
 /// The last log message about each source and address.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Logged(BTreeMap<String, String>);
 
 impl Logged {

@@ -6,7 +6,7 @@ use blixard_node::ids::{ClusterId, NodeId};
 use blixard_node::member::Member;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::{Discovery, ask};
+use super::{Candidate, Discovery, ask};
 use crate::mailbox::NodeHandle;
 use crate::net::Peers;
 
@@ -19,7 +19,11 @@ const FIRST: Duration = Duration::from_secs(3);
 /// Looks for members that do not answer at their known addresses, and tells `peers` their new ones.
 /// If the node has not joined a cluster yet, tells it which members it can join through. Never
 /// ends.
-pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
+///
+/// A peer that is `named` with an ID may be the new address of that member. It is asked separately, because an
+/// outdated one would hide its address from the other sources.
+pub async fn monitor(mut discovery: Discovery, named: Vec<Candidate>, node: NodeHandle, peers: Peers) {
+    let mut named = Discovery { fixed: named, sources: Vec::new(), ..discovery.clone() };
     let mut rounds = interval_at(Instant::now() + FIRST, INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -27,6 +31,7 @@ pub async fn monitor(mut discovery: Discovery, node: NodeHandle, peers: Peers) {
         // A worker could not answer a request without a leader.
         match node.look(|node, _| (node.identity().cluster, node.members())).await {
             Some((cluster, members)) if cluster != ClusterId(0) => {
+                find_moved(&mut named, cluster, &members, &peers).await;
                 find_moved(&mut discovery, cluster, &members, &peers).await;
             }
             _ => {

@@ -28,6 +28,12 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 /// The number of redirects in a row that the node follows. Members with old information may name each other.
 const REDIRECTS_MAX: u32 = 3;
 
+/// The number of requests in a row after a member's address has changed. Connecting may take longer than one.
+const NEW_ADDRESS_TRIES: u32 = 3;
+
+/// The number of addresses from one round of discovery that go before all others. They have just answered.
+const FOUND_FIRST_MAX: usize = 3;
+
 /// The time in which all hosts with a lease learn of a new member. A thousand hosts take 16 heartbeats.
 const KNOWN_AFTER: Duration = Duration::from_secs(10);
 
@@ -69,6 +75,8 @@ pub(crate) struct Join {
     /// The addresses that a new node asks next. Its sources may each give another address for a member, and any of
     /// them may be outdated. So an address keeps its turn even if `members` no longer has it.
     untried: Vec<Member>,
+    /// The number of further requests before the next address gets its turn.
+    tries_left: u32,
     /// The node has joined no later than this. A new process does not know an earlier time.
     member_since: Time,
 }
@@ -77,7 +85,7 @@ checkpointed! {
     message!(Join {
         1 done, 2 refused, 3 refusal, 4 doubted, 5 refused_by, 6 asked, 7 knows_one, 8 begins, 9 retry_at,
         10 repeat_after, 11 leader, 12 tries, 13 members, 14 repeat_later, 15 redirects, 16 refused_below,
-        17 refused_earlier, 18 member_since, 19 has_warned, 20 untried
+        17 refused_earlier, 18 member_since, 19 has_warned, 20 untried, 21 tries_left
     });
 }
 
@@ -114,6 +122,7 @@ impl Join {
             redirects: 0,
             members,
             untried: Vec::new(),
+            tries_left: 0,
             member_since: now,
         }
     }
@@ -227,7 +236,15 @@ impl Join {
         }
         self.queue_addresses(ctx.me);
         let place = self.untried.iter().position(|member| named.contains(&member.node))?;
-        let next = self.untried.remove(place);
+        let next = self.untried[place].clone();
+        let is_other_address = |it: &Member| it.node == next.node && it.address != next.address;
+        self.tries_left = match self.tries_left {
+            0 if self.members.iter().any(is_other_address) => NEW_ADDRESS_TRIES - 1,
+            left => left.saturating_sub(1),
+        };
+        if self.tries_left == 0 {
+            self.untried.remove(place);
+        }
         let (to, before) = (next.node, self.members.clone());
         member::merge(&mut self.members, vec![next]);
         if self.members != before {
@@ -294,6 +311,9 @@ impl Join {
             found.retain(is_known);
         }
         member::merge(&mut self.members, found);
+        let news = self.members.iter().enumerate().filter(|(place, it)| before.get(*place) != Some(it));
+        self.untried.splice(..0, news.take(FOUND_FIRST_MAX).map(|(_, member)| member.clone()));
+        self.untried.truncate(MEMBERS_MAX);
         self.queue_addresses(ctx.me);
         if self.members != before {
             ctx.out.directory = Some(self.members.clone());

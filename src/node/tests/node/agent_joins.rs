@@ -230,7 +230,7 @@ fn with_key(node: u64, address: &str) -> Member {
 /// The entries of the directory to which the next requests to join go. Before each one, `from` names `named`.
 fn asked_despite_redirects(agent: &mut TestAgent, from: u64, named: &[Member]) -> Vec<Member> {
     let mut asked = Vec::new();
-    for _ in 0..10 {
+    for _ in 0..20 {
         agent.deliver(from, Body::NotLeader { leader: None, members: named.to_vec() });
         agent.run(SECOND);
         let to = NodeId(*agent.join_targets().last().unwrap());
@@ -262,6 +262,26 @@ fn joining_node_asks_a_member_that_only_one_of_two_old_directories_names() {
     }
     let asked = agent.join_targets();
     assert!(asked.contains(&3) && asked.contains(&4), "{asked:?}");
+}
+
+#[test]
+fn discovered_address_goes_before_a_large_old_directory() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT).deliver(1, not_leader(None, &(10..1_000).collect::<Vec<_>>()));
+    let found = Member::at(NodeId(500), "found:7001");
+    agent.turn(Input::Discovered { members: vec![found.clone()] });
+    assert!(agent.run(SECOND * 2).join_targets().contains(&500));
+    assert!(agent.directory.iter().flatten().any(|member| *member == found));
+}
+
+#[test]
+fn joining_node_keeps_each_of_two_addresses_long_enough_to_connect() {
+    let mut agent = TestAgent::joining(&[1]);
+    agent.run(INSTANT).turn(Input::Discovered { members: vec![Member::at(NodeId(1), "found:7001")] });
+    agent.run(SECOND * 2);
+    let addresses: Vec<_> = (0..14).map(|_| agent.run(SECOND).directory.clone().unwrap()).collect();
+    let turns: Vec<_> = addresses.chunk_by(|one, next| one == next).map(<[_]>::len).collect();
+    assert!(turns.len() > 3 && turns[1..turns.len() - 1].iter().all(|len| *len >= 3), "{turns:?}");
 }
 
 #[test]

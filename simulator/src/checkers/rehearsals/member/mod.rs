@@ -294,6 +294,9 @@ impl<'a> Scene<'a> {
         out.hypervisor.iter().for_each(|(op, order)| self.schedule(Mail::Order(*op, order.clone())));
         for (to, message) in &out.sends {
             self.check_sent(*to, message)?;
+            if believed.is_none() && !self.is_member() {
+                self.check_address(*to)?;
+            }
             self.react(*to, message);
         }
         Ok(())

@@ -1,5 +1,7 @@
 //! The knowledge of a process of the host, the senders that it may therefore believe, and its duties.
 
+use std::collections::BTreeMap;
+
 use blixard_node::effects::Effects;
 use blixard_node::ids::{Incarnation, NodeId};
 use blixard_node::key::Credentials;
@@ -44,6 +46,8 @@ pub(super) struct Process {
     pub(super) backends: Vec<String>,
     /// The current second, and the number of requests in it.
     burst: (Time, u32),
+    /// The requests of a new host to a peer at each other address, since the last one at the configured address.
+    elsewhere: BTreeMap<(NodeId, String), u32>,
 }
 
 impl Process {
@@ -247,6 +251,21 @@ impl Scene<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks a request of a new host that follows no redirect. Any redirect may be outdated, so the operator's
+    /// address keeps its turn.
+    pub(super) fn check_address(&mut self, to: NodeId) -> Verdict {
+        let address = |list: &[Member]| list.iter().find(|it| it.node == to).map(|it| it.address.clone());
+        let Some(configured) = address(&self.config.peers) else { return Ok(()) };
+        let Some(other) = address(&self.process.network).filter(|used| *used != configured) else {
+            self.process.elsewhere.retain(|(node, _), _| *node != to);
+            return Ok(());
+        };
+        let requests = self.process.elsewhere.entry((to, other)).or_default();
+        *requests += 1;
+        // A turn has three requests. It may begin anew if a redirect changes the members meanwhile.
+        rules(&[(*requests > 12, "no longer asks a peer at the address that its operator has named")])
     }
 
     /// Whether the host is too old, and reaches only the leader, which its operator has named. It cannot join, and

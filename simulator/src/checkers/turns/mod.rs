@@ -121,7 +121,7 @@ impl TurnRules {
             Box::<leader::Leader>::default(),
             Box::<elections::Elections>::default(),
             Box::<orders::Orders>::default(),
-            Box::<replies::Replies>::default(),
+            Box::new(replies::Replies::new(stored, &config)),
             Box::<restarts::Restarts>::default(),
             Box::<shutdown::Shutdown>::default(),
             Box::<status::Status>::default(),

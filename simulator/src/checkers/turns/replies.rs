@@ -7,6 +7,7 @@ use blixard_node::error::RequestError;
 use blixard_node::ids::{NodeId, Ticket};
 use blixard_node::input::Input;
 use blixard_node::request::Request;
+use blixard_node::stored::Stored;
 use blixard_node::time::Time;
 
 use super::{Finding, Rule, Turn};
@@ -14,11 +15,12 @@ use super::{Finding, Rule, Turn};
 /// The most backups that wait at one member.
 const BACKUPS_MAX: usize = 16;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Replies {
     open: BTreeMap<Ticket, Open>,
     /// The leader after the last turn, with its term.
     leader: Option<(NodeId, u64)>,
+    /// The host was in the Raft group before this turn.
     had_replica: bool,
 }
 
@@ -66,6 +68,13 @@ impl Rule for Replies {
 }
 
 impl Replies {
+    /// A process begins with the members of its snapshot. It applies its log at the end of its first turn.
+    pub(super) fn new(stored: &Stored, config: &NodeConfig) -> Self {
+        let had_replica =
+            stored.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(config.id));
+        Self { open: BTreeMap::new(), leader: None, had_replica }
+    }
+
     /// Checks the answers that the process has given by itself, at once.
     fn answered(&mut self, turn: &Turn<'_>, config: &NodeConfig) -> Result<(), Finding> {
         let has_replica = turn.node.membership().contains(config.id);

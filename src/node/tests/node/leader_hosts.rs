@@ -98,6 +98,45 @@ fn loss_is_proposed_as_soon_as_a_full_log_has_room() {
 }
 
 #[test]
+fn late_heartbeat_does_not_undo_that_a_host_is_off() {
+    // The loss and the operator's request are two entries. So many are committed when the heartbeat arrives.
+    for committed in 0..=2 {
+        let mut leader = Setup::new(&[1, 2, 3], 4).lead();
+        leader.run_with_heartbeats(secs(4), &[2, 3, 4]);
+        leader.run_with_heartbeats(secs(3), &[2, 3]);
+        leader.stop_commits();
+        let before = leader.last_index();
+        leader.run_with_heartbeats(SECOND, &[2, 3]);
+        assert_eq!(leader.proposed("mark n4 lost"), 1);
+        leader.ack_up_to(before + committed.min(1));
+        leader.write(Write::MarkHostLost { node: NodeId(4) });
+        leader.ack_up_to(before + committed);
+        leader.receive_heartbeat(4);
+        leader.resume_commits();
+        if committed == 0 {
+            let heartbeat = Heartbeat { acknowledged: 4, ..leader.next_heartbeat(4) };
+            leader.turn(message_from(4, Body::Heartbeat(heartbeat)));
+        }
+        assert!(leader.state().hosts[&NodeId(4)].off, "{committed}: {:?}", leader.proposals());
+        // This heartbeat confirms a newer answer, so the host is not off.
+        leader.receive_heartbeat(4);
+        assert!(!is_lost(&leader, 4));
+    }
+}
+
+#[test]
+fn operator_who_says_too_early_that_a_host_is_off_does_not_delay_its_loss() {
+    let mut leader = Setup::new(&[1, 2, 3], 4).lead();
+    for _ in 0..9 {
+        let heartbeat = Heartbeat { acknowledged: 0, ..leader.next_heartbeat(4) };
+        leader.turn(message_from(4, Body::Heartbeat(heartbeat)));
+        leader.write(Write::MarkHostLost { node: NodeId(4) });
+        leader.run_with_heartbeats(SECOND, &[2, 3]);
+    }
+    assert!(is_lost(&leader, 4));
+}
+
+#[test]
 fn lost_host_gets_a_lease_after_it_is_marked_available() {
     let mut leader = with_lost_host().lead();
     leader.stop_commits();

@@ -7,6 +7,7 @@ use blixard_node::command::Action;
 use blixard_node::hypervisor::VmReport;
 use blixard_node::ids::{NodeId, Revision};
 use blixard_node::message::{Assignment, Heartbeat, HeartbeatAck, Nonce};
+use blixard_node::request::Write;
 use blixard_node::space::VolumeList;
 use blixard_node::state::{Host, State};
 use blixard_node::time::{Duration, Time};
@@ -33,6 +34,8 @@ pub(super) struct Leases {
     news: Vec<(NodeId, VmReport)>,
     /// The lost hosts that must be marked available.
     returning: Vec<NodeId>,
+    /// The lost hosts that are off, as an operator has said in this step. Earlier answers no longer count.
+    off: Vec<NodeId>,
 }
 
 #[derive(Default)]
@@ -103,6 +106,10 @@ impl Leases {
                 let is_early = contact.granted.take().is_some_and(|at| now < at + lost_after(before));
                 rules(&[(is_early, "marks a host lost whose lease may not have ended")])
             }
+            Action::Client { write: Write::MarkHostLost { node }, .. } if is_lost(before, *node) => {
+                self.off.push(*node);
+                Ok(())
+            }
             Action::MarkHostAvailable { node } => {
                 self.contacts.entry(*node).or_default().granted = Some(now);
                 let asked = self.returning.extract_if(.., |other| other == node).count();
@@ -166,6 +173,11 @@ impl Leases {
             (!self.returning.is_empty(), "does not mark a host available that confirms its answers"),
             (self.contacts.iter().any(is_overdue), "does not mark a host lost whose lease has ended"),
         ]);
+        for node in self.off.drain(..) {
+            self.contacts
+                .entry(node)
+                .and_modify(|it| (it.unacknowledged, it.receives_answers) = (None, false));
+        }
         self.open.clear();
         self.counted.clear();
         verdict

@@ -106,11 +106,14 @@ impl Leader<'_> {
             (self.leader_state.secrets_wait, self.leader_state.maintenance_due) = (true, true);
             return ctx.answer(requester, Err(RequestError::NoLeader));
         };
+        let off_host = if let Write::MarkHostLost { node } = write { Some(node) } else { None };
         let action = Action::Client { id, write, placement };
         if !self.propose(action, Purpose::Client(request), ctx) {
             let what = "the leader's queue of uncommitted commands".into();
             let max = ctx.me.config.raft.uncommitted_bytes_max;
             ctx.answer(requester, Err(RequestError::Overloaded { what, max }));
+        } else if let Some(node) = off_host {
+            self.require_new_contact(node);
         }
     }
 

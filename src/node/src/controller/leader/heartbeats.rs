@@ -54,6 +54,15 @@ impl Leader<'_> {
         }
     }
 
+    /// An operator says that a host is off. Its last heartbeats may still arrive, and must not undo that.
+    pub(super) fn require_new_contact(&mut self, node: NodeId) {
+        let is_lost = self.state.hosts.get(&node).is_some_and(|host| host.lost);
+        // Any other host may be behind a one-way partition, which only its unconfirmed answers show.
+        if is_lost || self.leader_state.pending_tasks.contains(&Task::MarkLost(node)) {
+            self.leader_state.leases.forget_answers(node);
+        }
+    }
+
     /// Records the feature level of a host that runs another version than when it joined, and whether
     /// the host is low on disk space.
     fn update_host(&mut self, node: NodeId, host: &Host, heartbeat: &Heartbeat, ctx: &mut Context<'_>) {

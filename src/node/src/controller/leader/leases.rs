@@ -385,6 +385,13 @@ impl Leases {
         lease.receives_answers
     }
 
+    /// From now on, only the receipt of a later answer confirms contact.
+    pub(crate) fn forget_answers(&mut self, node: NodeId) {
+        if let Some(lease) = self.hosts.get_mut(&node) {
+            (lease.unacknowledged, lease.receives_answers) = (None, false);
+        }
+    }
+
     /// The time at which a host is marked lost if it stays silent.
     pub(crate) fn lost_at(&self, node: NodeId, settings: &Settings) -> Option<Time> {
         Some(self.lease_ended(self.hosts.get(&node)?, settings.lost_after()))

@@ -99,8 +99,8 @@ fn loss_is_proposed_as_soon_as_a_full_log_has_room() {
 
 #[test]
 fn late_heartbeat_does_not_undo_that_a_host_is_off() {
-    // The loss and the operator's request are two entries. So many are committed when the heartbeat arrives.
-    for committed in 0..=2 {
+    // The loss and the operator's request are two entries. So many are committed at each arrival.
+    for (at_request, at_heartbeat) in [(0, 2), (1, 1), (1, 2)] {
         let mut leader = Setup::new(&[1, 2, 3], 4).lead();
         leader.run_with_heartbeats(secs(4), &[2, 3, 4]);
         leader.run_with_heartbeats(secs(3), &[2, 3]);
@@ -108,16 +108,16 @@ fn late_heartbeat_does_not_undo_that_a_host_is_off() {
         let before = leader.last_index();
         leader.run_with_heartbeats(SECOND, &[2, 3]);
         assert_eq!(leader.proposed("mark n4 lost"), 1);
-        leader.ack_up_to(before + committed.min(1));
+        leader.ack_up_to(before + at_request);
         leader.write(Write::MarkHostLost { node: NodeId(4) });
-        leader.ack_up_to(before + committed);
+        leader.ack_up_to(before + at_heartbeat);
         leader.receive_heartbeat(4);
         leader.resume_commits();
-        if committed == 0 {
-            let heartbeat = Heartbeat { acknowledged: 4, ..leader.next_heartbeat(4) };
-            leader.turn(message_from(4, Body::Heartbeat(heartbeat)));
-        }
-        assert!(leader.state().hosts[&NodeId(4)].off, "{committed}: {:?}", leader.proposals());
+        assert!(
+            leader.state().hosts[&NodeId(4)].off,
+            "{at_request}, {at_heartbeat}: {:?}",
+            leader.proposals()
+        );
         // This heartbeat confirms a newer answer, so the host is not off.
         leader.receive_heartbeat(4);
         assert!(!is_lost(&leader, 4));

@@ -12,6 +12,7 @@ use blixard_node::hypervisor::{
 };
 use blixard_node::ids::OpId;
 use blixard_node::input::Input;
+use blixard_node::level::Level;
 use blixard_node::spec::RestartPolicy;
 use blixard_node::time::{Duration, Time};
 
@@ -27,6 +28,8 @@ const OTHERS_MAX: Duration = Duration::from_secs(15);
 pub(super) struct Restarts {
     runs: BTreeMap<Run, Followed>,
     others_until: Time,
+    /// Whether this process has prepared a VM with volumes.
+    keeps_volumes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +49,9 @@ enum Step {
 
 impl Rule for Restarts {
     fn input(&mut self, now: Time, input: &Input) {
+        if let Input::HypervisorDone { result: Ok(Done::Prepared { keeps_volumes, .. }), .. } = input {
+            self.keeps_volumes |= keeps_volumes;
+        }
         if matches!(input, Input::HypervisorDone { .. } | Input::HypervisorEvent { .. }) {
             self.runs.retain(|run, followed| followed.told(now, *run, input).is_some());
         }
@@ -66,6 +72,9 @@ impl Rule for Restarts {
                 _ => {}
             }
         }
+        if self.keeps_volumes && awaits_first_volumes(turn) {
+            self.runs.clear();
+        }
         let late = |followed: &Followed| followed.late(turn.now).filter(|_| turn.now > self.others_until);
         for (run, followed) in self.runs.extract_if(.., |_, followed| late(followed).is_some()) {
             if turn.unchanged(run).is_some_and(|vm| vm.spec.restart == RestartPolicy::Always) {
@@ -81,6 +90,12 @@ impl Rule for Restarts {
         }
         Ok(())
     }
+}
+
+/// Whether the cluster has begun to record volumes, and has none of this host yet. Restarts wait for that record.
+fn awaits_first_volumes(turn: &Turn<'_>) -> bool {
+    let state = turn.cluster.state().filter(|state| state.level >= Level::VOLUMES);
+    state.and_then(|state| state.hosts.get(&turn.node.id())).is_some_and(|host| host.volumes.is_none())
 }
 
 impl Restarts {

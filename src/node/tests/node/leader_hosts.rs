@@ -99,7 +99,8 @@ fn loss_is_proposed_as_soon_as_a_full_log_has_room() {
 
 #[test]
 fn late_heartbeat_does_not_undo_that_a_host_is_off() {
-    // The loss and the operator's request are two entries. So many are committed at each arrival.
+    // The log gets two entries: the loss, and the operator's request. Each pair says how many of them
+    // are committed when the request arrives, and when the heartbeat arrives.
     for (at_request, at_heartbeat) in [(0, 2), (1, 1), (1, 2)] {
         let mut leader = Setup::new(&[1, 2, 3], 4).lead();
         leader.run_with_heartbeats(secs(4), &[2, 3, 4]);

@@ -46,6 +46,7 @@ pub enum Body {
         index: u64,
         /// The leader's term.
         term: u64,
+        /// With 0, the member says that it lacks the earlier chunks.
         offset: u64,
     },
     /// A client's request that a member passes on to the leader.

@@ -1,4 +1,6 @@
 //! Snapshot transfers: a leader sends the next chunk at once, repeats a lost one in time, and never goes back.
+//!
+//! It begins again only after its last try, or if the member has lost the earlier chunks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +24,8 @@ const SLOW_REPEAT_MAX: Duration = Duration::from_millis(2_050);
 pub(super) struct Transfers {
     /// The last chunk of each transfer.
     open: BTreeMap<NodeId, Chunk>,
+    /// The members that have lost their chunks, and have not been sent a first one since.
+    emptied: BTreeSet<NodeId>,
     acks: Vec<(Message, Credentials)>,
 }
 
@@ -64,15 +68,24 @@ impl Rule for Transfers {
     }
 
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
-        let (mut due, complete) = self.acknowledged(turn);
+        // In the turn of such an answer, a repetition may come first.
+        let was_emptied = self.emptied.clone();
+        let (mut due, ended) = self.acknowledged(turn);
         if !turn.leads_on {
-            self.open.clear();
+            *self = Self::default();
             return Ok(());
         }
         for sent in turn.sent {
             let Body::SnapshotChunk(chunk) = &sent.message.body else { continue };
             let (snapshot, offset) =
                 ((chunk.message.get_snapshot().get_metadata().index, chunk.len), chunk.offset);
+            let is_emptied = self.emptied.contains(&sent.to) && was_emptied.contains(&sent.to);
+            if offset == 0 {
+                self.emptied.remove(&sent.to);
+            } else if is_emptied && turn.is_honest(sent.to) {
+                return turn
+                    .wrong("work", format!("continued the snapshot that host {} has lost", sent.to.0));
+            }
             let old = self.open.remove(&sent.to).filter(|old| old.snapshot == snapshot);
             if old.is_none() && offset > 0 || !turn.is_honest(sent.to) {
                 continue;
@@ -83,7 +96,7 @@ impl Rule for Transfers {
             let pace = old.as_ref().map(|old| old.pace).unwrap_or_default();
             let tries = old.filter(|old| old.offset == offset).map_or(1, |old| old.tries + 1);
             // After the last acknowledgement, the chunk is either a late repetition or begins another transfer.
-            let tries = if complete.contains(&sent.to) { TRIES_MAX } else { tries };
+            let tries = if ended.contains(&sent.to) { TRIES_MAX } else { tries };
             let end = offset + chunk.data.len() as u64;
             self.open.insert(sent.to, Chunk { snapshot, offset, end, sent: turn.now, tries, pace });
             due.remove(&sent.to);
@@ -104,9 +117,9 @@ impl Rule for Transfers {
 }
 
 impl Transfers {
-    /// Returns the hosts that have certainly asked for the next chunk, and those whose transfers are complete.
+    /// Returns the hosts that have certainly asked for the next chunk, and those whose transfers may have ended.
     fn acknowledged(&mut self, turn: &Turn<'_>) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
-        let (mut due, mut complete) = (BTreeSet::new(), BTreeSet::new());
+        let (mut due, mut ended) = (BTreeSet::new(), BTreeSet::new());
         for (message, credentials) in self.acks.drain(..) {
             let Message { from, body: Body::SnapshotAck { index, term, offset }, .. } = message else {
                 continue;
@@ -115,18 +128,21 @@ impl Transfers {
             let Some(open) = self.open.get_mut(&from).filter(is_meant) else { continue };
             open.pace.acknowledged(index, offset);
             let is_accepted = turn.accepts(&message, &credentials);
-            if offset >= open.snapshot.1 {
-                if is_accepted {
+            if offset == 0 || offset >= open.snapshot.1 {
+                if is_accepted && offset == 0 && open.offset > 0 {
+                    self.emptied.insert(from);
+                }
+                if is_accepted && (offset > 0 || open.offset > 0) {
                     self.open.remove(&from);
                 } else {
                     // The leader may or may not go on.
                     self.open.entry(from).and_modify(|open| open.tries = TRIES_MAX);
                 }
-                complete.insert(from);
+                ended.insert(from);
             } else if offset >= open.end && open.tries < TRIES_MAX && is_accepted {
                 due.insert(from);
             }
         }
-        (due, complete)
+        (due, ended)
     }
 }

@@ -35,7 +35,7 @@ use compaction::UnfinishedSnapshot;
 use consensus::{Consensus, check_stored};
 use leader::LeaderState;
 use log::Log;
-use snapshot_transfer::{Received, Transfers};
+use snapshot_transfer::{Ended, Received, Transfers};
 
 pub use view::ConsensusView;
 
@@ -275,8 +275,8 @@ impl Controller {
     /// A member has received a chunk of a snapshot from this node. `at` is the snapshot's index and
     /// term, and the end of the chunk.
     pub(crate) fn snapshot_acknowledged(&mut self, from: NodeId, at: (u64, u64, u64), ctx: &mut Context<'_>) {
-        if self.transfers.acknowledged(from, at, ctx) {
-            self.consensus.report_snapshot(from, true);
+        if let Some(ended) = self.transfers.acknowledged(from, at, ctx) {
+            self.consensus.report_snapshot(from, ended == Ended::Complete);
         }
     }
 

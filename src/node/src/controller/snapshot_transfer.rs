@@ -68,6 +68,14 @@ pub(crate) struct Received {
     pub(crate) written: usize,
 }
 
+/// The way in which a member has ended a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Complete,
+    /// The member has lost the chunks so far, for example by a restart.
+    Lost,
+}
+
 /// The snapshots that this node is sending, and the one that it is receiving.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
@@ -137,33 +145,39 @@ impl Transfers {
         ctx.send(to, Body::SnapshotChunk(chunk));
     }
 
-    /// A member has received all bytes before `offset`. Returns whether that is the whole snapshot.
+    /// A member has received all bytes before `offset`. That may end the transfer.
     pub(crate) fn acknowledged(
         &mut self,
         from: NodeId,
         (index, term, offset): (u64, u64, u64),
         ctx: &mut Context<'_>,
-    ) -> bool {
-        let Some(out) = self.outgoing.get_mut(&from) else { return false };
-        if index_of(&out.message) != index || out.message.term != term || offset < out.offset {
-            return false;
+    ) -> Option<Ended> {
+        let out = self.outgoing.get_mut(&from)?;
+        if index_of(&out.message) != index || out.message.term != term {
+            return None;
+        }
+        if offset == 0 && out.offset > 0 {
+            // The next transfer has the newest snapshot.
+            return self.outgoing.remove(&from).map(|_| Ended::Lost);
+        }
+        if offset < out.offset {
+            return None;
         }
         if offset == out.offset {
             if std::mem::take(&mut out.has_spare_copy) {
                 // Both copies have arrived, so the first one was late and not lost.
                 out.repeat_after = (out.repeat_after + out.repeat_after).min(REPEAT_AFTER_MAX);
             }
-            return false;
+            return None;
         }
         if offset >= out.data.len() as u64 {
-            self.outgoing.remove(&from);
-            return true;
+            return self.outgoing.remove(&from).map(|_| Ended::Complete);
         }
         out.offset = offset;
         out.has_spare_copy = out.tries > 1;
         out.tries = 0;
         self.send_chunk(from, ctx);
-        false
+        None
     }
 
     /// Receives a chunk. Returns the whole snapshot after the last one.
@@ -185,7 +199,12 @@ impl Transfers {
                 && (incoming.len, incoming.crc) == (chunk.len, chunk.crc)
         });
         if !known {
-            if chunk.offset != 0 || self.incoming.as_ref().is_some_and(|incoming| incoming.term > term) {
+            if self.incoming.as_ref().is_some_and(|incoming| incoming.term > term) {
+                return None;
+            }
+            if chunk.offset != 0 {
+                // Otherwise the leader would repeat this chunk until it has no tries left.
+                ctx.send(from, Body::SnapshotAck { index, term, offset: 0 });
                 return None;
             }
             ctx.hit_if(self.incoming.is_some(), Probe::SnapshotInterrupted);

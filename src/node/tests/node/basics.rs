@@ -96,6 +96,26 @@ fn follower_far_behind_catches_up_with_a_snapshot_in_chunks() {
 }
 
 #[test]
+fn follower_that_restarts_during_a_snapshot_catches_up_within_a_second() {
+    let raft = RaftConfig { snapshot_every: 20, keep_entries: 5, chunk_bytes: 300, ..RaftConfig::default() };
+    let (mut cluster, leader, [_, behind]) = Cluster::three_with_raft(raft);
+    cluster.crash(behind);
+    for count in 0..40 {
+        cluster.write(create(&format!("vm{count}"), spec())).unwrap();
+    }
+    cluster.sent = Some(Vec::new());
+    cluster.open(behind);
+    let is_ack = |(.., message): &(u64, u64, Message)| matches!(message.body, Body::SnapshotAck { .. });
+    cluster.run_until(|cluster| cluster.sent.iter().flatten().any(is_ack));
+    assert!(!cluster.has(behind, Probe::SnapshotRestored));
+    cluster.crash(behind);
+    cluster.open(behind);
+    cluster.run(secs(1));
+    assert!(cluster.has(behind, Probe::SnapshotRestored));
+    assert_eq!(cluster.state(behind).hash(), cluster.state(leader).hash());
+}
+
+#[test]
 fn removed_leader_is_replaced_and_refused() {
     let (mut cluster, removed, _) = Cluster::three();
     cluster.add(4);

@@ -97,7 +97,7 @@ impl Scene {
         let len = if chunk.offset == has { has + chunk.data.len() as u64 } else { has };
         let is_complete = len == chunk.len;
         self.incoming = match len {
-            0 => return None,
+            0 => self.incoming,
             _ if is_complete => Incoming::None,
             _ => Incoming::Partial { term: new.0, index: new.1, len, last_chunk: now },
         };

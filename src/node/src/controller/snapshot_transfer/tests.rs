@@ -89,7 +89,7 @@ impl Sender {
         self.step(|transfers, ctx| transfers.begin(message, ctx)).1
     }
 
-    fn acknowledge(&mut self, index: u64, term: u64, offset: u64) -> (bool, Vec<(u64, u64)>) {
+    fn acknowledge(&mut self, index: u64, term: u64, offset: u64) -> (Option<Ended>, Vec<(u64, u64)>) {
         self.step(|transfers, ctx| transfers.acknowledged(TO, (index, term, offset), ctx))
     }
 
@@ -104,19 +104,33 @@ fn chunk_is_sent_after_the_one_before_is_acknowledged() {
     assert!(!sender.transfers.is_sending());
     assert_eq!(sender.begin(10, 5, 10), [(10, 0)]);
     assert!(sender.transfers.is_sending());
-    assert_eq!(sender.acknowledge(10, 5, 4), (false, vec![(10, 4)]));
-    for (index, term, offset) in [(9, 5, 8), (11, 5, 8), (10, 4, 8), (10, 6, 8), (10, 5, 4), (10, 5, 0)] {
+    assert_eq!(sender.acknowledge(10, 5, 4), (None, vec![(10, 4)]));
+    for (index, term, offset) in [(9, 5, 8), (11, 5, 8), (10, 4, 8), (10, 6, 8), (10, 5, 4), (10, 5, 1)] {
         let result = sender.acknowledge(index, term, offset);
         assert_eq!(
             result,
-            (false, Vec::new()),
+            (None, Vec::new()),
             "another snapshot, or not a new chunk: {index} {term} {offset}"
         );
     }
-    assert_eq!(sender.acknowledge(10, 5, 8), (false, vec![(10, 8)]));
-    assert_eq!(sender.acknowledge(10, 5, 10), (true, Vec::new()));
+    assert_eq!(sender.acknowledge(10, 5, 8), (None, vec![(10, 8)]));
+    assert_eq!(sender.acknowledge(10, 5, 10), (Some(Ended::Complete), Vec::new()));
     assert!(!sender.transfers.is_sending());
-    assert_eq!(sender.acknowledge(10, 5, 10), (false, Vec::new()), "the end is reported once");
+    assert_eq!(sender.acknowledge(10, 5, 10), (None, Vec::new()), "the end is reported once");
+}
+
+#[test]
+fn transfer_ends_when_the_member_has_lost_the_earlier_chunks() {
+    let mut sender = Sender::new();
+    sender.begin(10, 5, 12);
+    sender.acknowledge(10, 5, 4);
+    assert_eq!(sender.acknowledge(9, 5, 0), (None, vec![]), "another snapshot");
+    assert_eq!(sender.acknowledge(10, 4, 0), (None, vec![]), "another term");
+    assert_eq!(sender.acknowledge(10, 5, 0), (Some(Ended::Lost), vec![]));
+    assert_eq!(sender.begin(10, 5, 12), [(10, 0)]);
+    assert_eq!(sender.acknowledge(10, 5, 0), (None, vec![]), "a second copy does not end the new transfer");
+    // The answer may have been a late one. Then the member still has its chunks.
+    assert_eq!(sender.acknowledge(10, 5, 8), (None, vec![(10, 8)]));
 }
 
 #[test]
@@ -129,7 +143,7 @@ fn newer_snapshot_replaces_the_one_in_progress() {
     assert_eq!(sender.begin(20, 5, 5), [(20, 0)]);
     assert!(sender.me.probes.has(Probe::SnapshotInPieces));
     assert_eq!(sender.begin(20, 6, 5), [(20, 0)], "a message of another term");
-    assert_eq!(sender.acknowledge(20, 6, 4), (false, vec![(20, 4)]));
+    assert_eq!(sender.acknowledge(20, 6, 4), (None, vec![(20, 4)]));
 }
 
 #[test]
@@ -146,7 +160,7 @@ fn unacknowledged_chunk_is_repeated_until_the_transfer_is_aborted() {
         sender.now = due;
         assert_eq!(sender.repeat_late(), (vec![], vec![(10, 0)]));
     }
-    assert_eq!(sender.acknowledge(10, 5, 4), (false, vec![(10, 4)]), "the next chunk has its own count");
+    assert_eq!(sender.acknowledge(10, 5, 4), (None, vec![(10, 4)]), "the next chunk has its own count");
     for _ in 1..TRIES_MAX {
         sender.now += REPEAT_AFTER;
         assert_eq!(sender.repeat_late(), (vec![], vec![(10, 4)]));
@@ -203,7 +217,11 @@ fn received(change: impl Fn(&mut SnapshotChunk, usize), offsets: &[u64]) -> (Vec
 fn snapshot_is_complete_after_all_its_chunks() {
     let whole = Bytes::copy_from_slice(&[5; 8]);
     assert_eq!(received(|_, _| {}, &[0, 4]), (vec![whole.clone()], vec![4, 8]));
-    assert_eq!(received(|_, _| {}, &[4, 0, 0, 4]), (vec![whole], vec![4, 4, 8]), "repeated and out of order");
+    assert_eq!(
+        received(|_, _| {}, &[4, 0, 0, 4]),
+        (vec![whole], vec![0, 4, 4, 8]),
+        "repeated and out of order"
+    );
 }
 
 #[test]
@@ -238,7 +256,7 @@ fn chunks_of_different_snapshots_are_not_combined() {
                 differs(chunk);
             }
         };
-        assert_eq!(received(second, &[0, 4]), (Vec::new(), vec![4]));
+        assert_eq!(received(second, &[0, 4]), (Vec::new(), vec![4, 0]));
         // The second chunk is the first one of a newer snapshot.
         assert_eq!(received(second, &[0, 0]).1, [4, 4]);
     }

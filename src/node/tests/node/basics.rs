@@ -80,14 +80,20 @@ fn vm_that_waits_for_room_names_what_each_host_lacks() {
     assert!(vm.reason.starts_with("no host can take VM big: node 1: has 4 vCPUs free"), "{}", vm.reason);
 }
 
-#[test]
-fn follower_far_behind_catches_up_with_a_snapshot_in_chunks() {
+/// A cluster, its leader, and a crashed follower that needs a snapshot of several chunks.
+fn with_follower_far_behind() -> (Cluster, u64, u64) {
     let raft = RaftConfig { snapshot_every: 20, keep_entries: 5, chunk_bytes: 300, ..RaftConfig::default() };
-    let (mut cluster, _, [_, behind]) = Cluster::three_with_raft(raft);
+    let (mut cluster, leader, [_, behind]) = Cluster::three_with_raft(raft);
     cluster.crash(behind);
     for count in 0..40 {
         cluster.write(create(&format!("vm{count}"), spec())).unwrap();
     }
+    (cluster, leader, behind)
+}
+
+#[test]
+fn follower_far_behind_catches_up_with_a_snapshot_in_chunks() {
+    let (mut cluster, _, behind) = with_follower_far_behind();
     cluster.open(behind);
     cluster.run(secs(5));
     let hashes: BTreeSet<_> = (1..=3).map(|id| cluster.state(id).hash()).collect();
@@ -97,12 +103,7 @@ fn follower_far_behind_catches_up_with_a_snapshot_in_chunks() {
 
 #[test]
 fn follower_that_restarts_during_a_snapshot_catches_up_within_a_second() {
-    let raft = RaftConfig { snapshot_every: 20, keep_entries: 5, chunk_bytes: 300, ..RaftConfig::default() };
-    let (mut cluster, leader, [_, behind]) = Cluster::three_with_raft(raft);
-    cluster.crash(behind);
-    for count in 0..40 {
-        cluster.write(create(&format!("vm{count}"), spec())).unwrap();
-    }
+    let (mut cluster, leader, behind) = with_follower_far_behind();
     cluster.sent = Some(Vec::new());
     cluster.open(behind);
     let is_ack = |(.., message): &(u64, u64, Message)| matches!(message.body, Body::SnapshotAck { .. });

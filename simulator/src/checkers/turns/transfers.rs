@@ -68,7 +68,7 @@ impl Rule for Transfers {
     }
 
     fn turn(&mut self, turn: &Turn<'_>, _: &NodeConfig) -> Result<(), Finding> {
-        // In the turn of such an answer, a repetition may come first.
+        // The leader may repeat a chunk before it reads an acknowledgement in the same turn.
         let was_emptied = self.emptied.clone();
         let (mut due, ended) = self.acknowledged(turn);
         if !turn.leads_on {

@@ -1,11 +1,11 @@
 //! The `blixard` binary.
 
+mod allocator;
+
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
+    allocator::return_memory_soon();
     // Supervisors come first: they must stay small, without the argument parser and tokio.
     if let Some(code) = blixard::supervise::run_if_asked(std::env::args_os()) {
         return code;

@@ -113,7 +113,7 @@ fn serve(folder: &Path) -> Option<(Storage, Arc<Network>)> {
     let mut command = Command::new("qemu-storage-daemon");
     command
         .args(["--object", &key, "--nbd-server", &format!("{address},tls-creds=tls,max-connections=0")])
-        .args(["--chardev", &format!("socket,id=m,path={},server=on,wait=off", monitor.display())])
+        .args(["--chardev", &format!("socket,id=m,path={},server=on,wait=on", monitor.display())])
         .args(["--monitor", "chardev=m"])
         .stdin(Stdio::null());
     let Ok(process) = command.spawn() else {

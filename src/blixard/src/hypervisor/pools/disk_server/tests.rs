@@ -51,13 +51,14 @@ impl Server {
     }
 }
 
+/// With `wait=off`, an early connection can hang or crash the server.
 fn spawn(disks: &DiskServer) -> Child {
     let (nbd, monitor) = (disks.folder.join("nbd.sock"), disks.monitor.display());
     let process = Command::new("qemu-storage-daemon")
         .args(["--nbd-server", &format!("addr.type=unix,addr.path={}", nbd.display())])
         .args([
             "--chardev",
-            &format!("socket,id=m,path={monitor},server=on,wait=off"),
+            &format!("socket,id=m,path={monitor},server=on,wait=on"),
             "--monitor",
             "chardev=m",
         ])

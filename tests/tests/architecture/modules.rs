@@ -5,7 +5,7 @@ use crate::tree::files;
 
 /// All modules, lowest layer first. A module may import modules of its own layer and of lower ones.
 const LAYERS: [&[&str]; 8] = [
-    &["hypervisor", "metrics", "operators", "recorder", "supervise", "watchdog"],
+    &["allocator", "hypervisor", "metrics", "operators", "recorder", "supervise", "watchdog"],
     &["net"],
     &["mailbox"],
     &["api"],

@@ -94,28 +94,37 @@ impl Storage {
 
 /// `blixard disk-server` in a folder with [`serve`].
 fn disk_server(folder: &Path) -> Vec<String> {
-    let [disks, monitor] = ["disks", "monitor"].map(|name| folder.join(name).display().to_string());
+    let [disks, monitor] = ["disks", "monitor.sock"].map(|name| folder.join(name).display().to_string());
     let program = blixard().display().to_string();
     vec![program, "disk-server".into(), "--folder".into(), disks, "--monitor".into(), monitor]
+}
+
+/// The command of the systemd unit in the docs, with another folder and address.
+fn documented_server(folder: &Path, address: &str) -> Command {
+    let page = include_str!("../../../docs/operate/shared-storage.md").replace("\\\n", "");
+    let line = page.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
+    assert!(line.contains("wait=on"), "an early connection could hang or crash this server: {line}");
+    let folder = folder.to_str().unwrap();
+    let mut words = line.split_whitespace().map(|word| {
+        word.replace("10.0.0.9", address)
+            .replace("/etc/blixard-disks", folder)
+            .replace("/run/blixard-disks", folder)
+    });
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words).stdin(Stdio::null());
+    command
 }
 
 /// Starts a storage server in a folder, with a pool file for all hosts. They reach it through the network.
 fn serve(folder: &Path) -> Option<(Storage, Arc<Network>)> {
     let pools = folder.join("pools");
     [&folder.join("disks"), &pools].into_iter().for_each(|folder| fs::create_dir(folder).unwrap());
-    let (monitor, [a, b, ..]) = (folder.join("monitor"), draw().to_le_bytes());
+    let [a, b, ..] = draw().to_le_bytes();
     let [near, far] = [1, 2].map(|host| format!("127.{}.{b}.{host}", 1 + a % 250));
     fs::write(folder.join("keys.psk"), "blixard:00112233445566778899aabbccddeeff\n").unwrap();
     // The group of RFC 7919. Without the file, the server searches for a prime before it answers.
     fs::write(folder.join("dh-params.pem"), include_str!("ffdhe2048.pem")).unwrap();
-    let key = format!("tls-creds-psk,id=tls,endpoint=server,dir={}", folder.display());
-    let address = format!("addr.type=inet,addr.host={far},addr.port={PORT}");
-    let mut command = Command::new("qemu-storage-daemon");
-    command
-        .args(["--object", &key, "--nbd-server", &format!("{address},tls-creds=tls,max-connections=0")])
-        .args(["--chardev", &format!("socket,id=m,path={},server=on,wait=on", monitor.display())])
-        .args(["--monitor", "chardev=m"])
-        .stdin(Stdio::null());
+    let mut command = documented_server(folder, &far);
     let Ok(process) = command.spawn() else {
         eprintln!("skipped: qemu-storage-daemon is not installed");
         return None;

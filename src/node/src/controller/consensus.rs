@@ -189,10 +189,11 @@ impl Consensus {
     pub(crate) fn step(
         &mut self,
         from: NodeId,
-        message: eraftpb::Message,
+        mut message: eraftpb::Message,
         now: Time,
     ) -> Result<(), &'static str> {
         if self.accepts(from, &message)? {
+            self.update_refusal(&mut message);
             self.follow_itself(now);
             self.observe_followed(&message, now);
             // raft-rs returns errors for outdated messages. They need no reaction.
@@ -200,6 +201,17 @@ impl Consensus {
             self.pin();
         }
         Ok(())
+    }
+
+    /// Makes raft-rs use the commit index in a refused pre-vote of an older term.
+    ///
+    /// A former voter never campaigns, so its term may stay behind. It may be the only member that knows
+    /// that its removal is committed. Until a candidate learns that, it may need this vote and never get it.
+    fn update_refusal(&self, message: &mut eraftpb::Message) {
+        let is_refusal = message.msg_type == MessageType::MsgRequestPreVoteResponse && message.reject;
+        if is_refusal && message.commit > self.commit() {
+            message.term = message.term.max(self.term());
+        }
     }
 
     /// A leader takes part in its own confirmation.

@@ -18,7 +18,7 @@ use blixard_node::stored::{HardState, Identity, Stored};
 use blixard_node::time::{Duration, Time};
 use raft::eraftpb::{Message, MessageType};
 
-use super::{CLUSTER, Stage, Story, Verdict, choose, config, message};
+use super::{CLUSTER, Stage, Story, Verdict, choose, config, message, rules};
 use crate::checkers::turns::{Persistence, end_of_log};
 use answers::Incoming;
 use leaders::{FIRST, Leaders, NEW_VOTER};
@@ -27,7 +27,7 @@ const FOLLOWER: NodeId = NodeId(2);
 
 type Step = (&'static str, fn(&mut Scene, &mut Rng) -> Verdict);
 
-const STEPS: [Step; 11] = [
+const STEPS: [Step; 12] = [
     ("entries arrive", Scene::append),
     ("entries arrive", Scene::append),
     ("the leader commits entries", |scene, rng| {
@@ -44,6 +44,7 @@ const STEPS: [Step; 11] = [
     ("chunks of a snapshot arrive", Scene::send_chunks),
     ("chunks of a snapshot arrive", Scene::send_chunks),
     ("a candidate asks for a vote", Scene::campaign),
+    ("the follower asks for pre-votes, and a voter refuses", Scene::refuse),
     ("an earlier message arrives", |scene, rng| {
         let newest = &scene.sent[scene.sent.len().saturating_sub(choose(rng, &[1, 4, 64]))..];
         rng.pick(newest).cloned().map_or(Ok(()), |body| scene.send(body, rng))
@@ -154,6 +155,23 @@ impl Scene {
         let request =
             Message { from, term, index, log_term: log_term.min(term), ..self.leaders.message(kind) };
         self.send(Body::Raft(request.into()), rng)
+    }
+
+    /// The refusal says what is committed. Its sender may have missed the newest terms.
+    fn refuse(&mut self, rng: &mut Rng) -> Verdict {
+        let RaftConfig { tick, election_ticks, .. } = self.config.raft;
+        self.wait(Duration::ZERO)?;
+        self.wait(tick * (2 * election_ticks))?;
+        let (commit, own_term) = (self.leaders.committed(), self.disk().hard_state.term);
+        let commit_term = self.leaders.term_at(commit);
+        let term = rng.between(commit_term, own_term.max(commit_term));
+        let answer = self.leaders.message(MessageType::MsgRequestPreVoteResponse);
+        let refusal = Message { from: 5, term, reject: true, commit, commit_term, ..answer };
+        let has_entry = self.has_log(self.leaders.term, commit);
+        self.inbox.push(message(NodeId(refusal.from), Body::Raft(refusal.into())));
+        self.turn(Duration::ZERO)?;
+        let is_behind = has_entry && self.stage.node.consensus().commit < commit;
+        rules(&[(is_behind, "does not learn from a refused pre-vote that its entries are committed")])
     }
 
     fn send(&mut self, body: Body, rng: &mut Rng) -> Verdict {

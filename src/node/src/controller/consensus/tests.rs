@@ -1,3 +1,5 @@
+mod exchange;
+
 use raft::eraftpb::MessageType;
 
 use super::*;
@@ -186,6 +188,20 @@ fn vote_is_granted_once_per_term_to_a_log_that_is_long_enough() {
     assert!(votes(&mut consensus, 3, 5, (3, 2)), "repeated for the same candidate");
     assert!(!votes(&mut consensus, 2, 5, (3, 2)), "a second candidate");
     assert!(votes(&mut consensus, 2, 6, (3, 2)), "in the next term");
+}
+
+#[test]
+fn candidate_learns_the_commit_index_from_a_refusal_of_an_older_term() {
+    // The candidate's last entry has index 3 and term 2.
+    for (commit, commit_term, learned) in [(3, 2, 3), (3, 1, 1), (4, 2, 1)] {
+        let mut candidate = opened(1, &[1, 2, 3], &[], &[2, 2], 1);
+        assert!(!votes(&mut candidate, 2, 5, (1, 1)), "only the term rises");
+        candidate.advance_clock(after(2 * RaftConfig::default().election_ticks));
+        flush(&mut candidate);
+        let refusal = message(MessageType::MsgRequestPreVoteResponse, 3, 1, 2);
+        deliver(&mut candidate, eraftpb::Message { reject: true, commit, commit_term, ..refusal });
+        assert_eq!((candidate.term(), candidate.commit()), (5, learned), "{commit} of term {commit_term}");
+    }
 }
 
 #[test]

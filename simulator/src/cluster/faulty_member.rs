@@ -95,6 +95,16 @@ impl FaultyMembers {
     }
 }
 
+/// The host that may get a false refusal because of a damaged message.
+fn refused_host((from, to): (usize, usize), body: &Body) -> Option<usize> {
+    match body {
+        Body::Refused { .. } => Some(to),
+        // The leader may refuse it.
+        Body::Join(_) => Some(from),
+        _ => None,
+    }
+}
+
 impl Simulation<'_, Cluster> {
     pub(super) fn begin_damaged_messages(
         &mut self,
@@ -186,30 +196,46 @@ impl Simulation<'_, Cluster> {
 
     /// Whether a message can cause a refusal that needs no confirmation. A member that knows a single other one
     /// believes its refusal.
-    fn refuses_alone(&self, (from, to): (usize, usize), body: &Body) -> bool {
-        let refused = match body {
-            Body::Refused { .. } => to,
-            // The leader may refuse it.
-            Body::Join(_) => from,
-            _ => return false,
-        };
-        self.hosts[refused].process.as_ref().is_some_and(|process| process.node().members().len() <= 2)
+    fn refuses_alone(&self, hosts: (usize, usize), body: &Body) -> bool {
+        let process = refused_host(hosts, body).and_then(|host| self.hosts[host].process.as_ref());
+        process.is_some_and(|process| process.node().members().len() <= 2)
     }
 
     /// Whether Blixard promises to tolerate a message that arrives now. On its way, a stranger may have got a key,
-    /// or the cluster may have shrunk to two members.
+    /// or the cluster may have shrunk to two members. A restart also drops members that no leader has confirmed.
     pub(super) fn is_tolerated(&mut self, hosts: (usize, usize), id: u64, message: &Message) -> bool {
         let is_lie = if self.system.faulty_members.forged.contains(&id) {
             self.may_have_key(message.from)
         } else {
+            let has_restarted =
+                || refused_host(hosts, &message.body).is_some_and(|host| self.started_after(host, id));
             // The directory alone is no proof, because damaged messages must not be able to shrink it.
             self.system.faulty_members.sent(id)
-                && self.has_shrunk()
+                && (self.has_shrunk() || has_restarted())
                 && self.refuses_alone(hosts, &message.body)
         };
         // A stranger that has joined is a second faulty member, although it is on the same host.
-        let confirms = matches!(message.body, Body::Refused { .. }) && self.has_joined(message.from);
+        let confirms = matches!(message.body, Body::Refused { .. })
+            && (self.has_joined(message.from) || self.passes_for_another_member(hosts, id, message.from));
         !is_lie && !confirms && self.system.faulty_members.lets_through(hosts, id, &message.body)
+    }
+
+    /// Whether the newest process of a host started after a message was sent.
+    fn started_after(&self, host: usize, id: u64) -> bool {
+        self.hosts[host].own.keys.last().is_some_and(|(last_before, _)| id <= *last_before)
+    }
+
+    /// Whether a damaged message has the ID of another member, and the receiver has nothing to check that with.
+    ///
+    /// At the oldest feature level, directories have neither keys nor incarnations.
+    fn passes_for_another_member(&self, (from, to): (usize, usize), id: u64, sender: NodeId) -> bool {
+        let has_no_proof = |member: &Member| member.key.is_none() && member.incarnation.is_none();
+        let members = || self.hosts[to].process.iter().flat_map(|process| process.node().members());
+        self.system.faulty_members.sent(id)
+            && sender != self.hosts[from].node
+            && sender < NodeId(FIRST_STRANGER)
+            && self.scenario.cluster.old_hosts > 0
+            && members().any(|member| member.node == sender && has_no_proof(&member))
     }
 
     /// Whether the cluster has at most two members. After a recovery, hosts count once they have joined again.

@@ -19,6 +19,7 @@ mod orders;
 mod outcomes;
 mod persistence;
 mod quorum;
+mod readiness;
 mod refusals;
 mod replies;
 mod restarts;
@@ -104,7 +105,7 @@ pub(crate) struct TurnRules {
     config: NodeConfig,
     rules: [Box<dyn Rule>; 10],
     /// Rules for small steps. A violation often has a greater cause or effect, which explains it better.
-    fine_rules: [Box<dyn Rule>; 15],
+    fine_rules: [Box<dyn Rule>; 16],
     lives: lives::Lives,
     /// The term in which the node led after its last turn.
     led: Option<u64>,
@@ -137,6 +138,7 @@ impl TurnRules {
             Box::<notes::Notes>::default(),
             Box::<outcomes::Outcomes>::default(),
             Box::<quorum::Quorum>::default(),
+            Box::<readiness::Readiness>::default(),
             Box::<refusals::Refusals>::default(),
             Box::<service::Service>::default(),
             Box::<stale_reads::StaleReads>::default(),

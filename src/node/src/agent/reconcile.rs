@@ -352,6 +352,12 @@ impl Agent {
                 local.live_move = Some(LiveMove::arrived(run, now));
             }
             Ok(_) => local.start_completed(run, now),
+            Err(HypervisorError::AlreadyRunning { epoch }) if epoch == run.epoch => {
+                ctx.hit(Probe::StartedTwice);
+                // The guest is alive, but only a list can tell whether it is ready.
+                local.set_state(VmState::Unknown(run), now);
+                self.list_at = now;
+            }
             Err(HypervisorError::AlreadyRunning { epoch }) => {
                 ctx.hit(Probe::StartedTwice);
                 local.set_state(VmState::Running(Run { vm: run.vm, epoch }), now);

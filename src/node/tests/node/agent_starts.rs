@@ -155,6 +155,7 @@ fn vm_that_ran_for_a_minute_resets_the_restart_delay() {
 #[test]
 fn start_of_a_running_vm_succeeds_if_the_epoch_is_the_same() {
     let mut agent = TestAgent::starting();
+    agent.set_running([running(1, 1)]);
     agent.complete(Err(HypervisorError::AlreadyRunning { epoch: Epoch(1) })).expect_phase(Phase::Running);
     agent.expect_probe(Probe::StartedTwice).expect_requests([]);
 
@@ -165,6 +166,17 @@ fn start_of_a_running_vm_succeeds_if_the_epoch_is_the_same() {
     assert!(agent.has(Probe::OrphanKilled) && !agent.has(Probe::UnassignedKilled));
     agent.expect_phase(Phase::Stopping);
     agent.complete(Ok(Done::Stopped)).expect_requests(["start 1/2"]);
+}
+
+#[test]
+fn guest_that_a_second_start_finds_alive_is_killed_if_it_never_gets_ready() {
+    let mut agent = TestAgent::starting();
+    agent.set_running([RunView { run: run(1, 1), state: RunState::Starting }]);
+    // The exit belongs to an earlier start of the same run.
+    agent.vm_exits(run(1, 1), Exit::Crashed, "").run(SECOND).expect_requests(["start 1/1"]);
+    agent.complete(Err(HypervisorError::AlreadyRunning { epoch: Epoch(1) })).expect_phase(Phase::Starting);
+    agent.run(secs(59)).expect_phase(Phase::Starting).expect_requests([]);
+    agent.run(secs(2)).expect_requests(["kill 1/1"]);
 }
 
 #[test]

@@ -168,26 +168,29 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    /// Tells the cluster which hosts are gone. First, the operator turns off those whose VMs would run on
-    /// for ever.
+    /// Tells the cluster which hosts are gone.
     pub(super) fn account_for_lost_hosts(&mut self) {
         let strangers: Vec<NodeId> = self.system.faulty_members.strangers().collect();
         for node in (1..self.system.homes.len() as u64).map(NodeId).chain(strangers) {
-            if !self.is_intact(node) {
-                let host = self.home_of(node).filter(|host| self.hosts[*host].node == node);
-                // A spare has never joined, but may do so later.
-                if host.is_some_and(|host| self.hosts[host].own.presence == Presence::Spare) {
-                    continue;
-                }
-                if let Some(host) = host
-                    && (self.hosts[host].own.hypervisor.get().has_pinned_runs()
-                        || self.system.checkers.has_pinned_vms(node))
-                {
-                    self.lose_power(host);
-                }
-                self.ask_operator(Task::MarkLost { node });
-            }
+            self.account_for(node);
         }
+    }
+
+    /// Tells the cluster if a host is gone. First, the operator turns it off if its VMs would run on for ever.
+    pub(super) fn account_for(&mut self, node: NodeId) {
+        let host = self.home_of(node).filter(|host| self.hosts[*host].node == node);
+        // A spare has never joined, but may do so later.
+        let is_spare = host.is_some_and(|host| self.hosts[host].own.presence == Presence::Spare);
+        if self.is_intact(node) || is_spare {
+            return;
+        }
+        if let Some(host) = host
+            && (self.hosts[host].own.hypervisor.get().has_pinned_runs()
+                || self.system.checkers.has_pinned_vms(node))
+        {
+            self.lose_power(host);
+        }
+        self.ask_operator(Task::MarkLost { node });
     }
 }
 

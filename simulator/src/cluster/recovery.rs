@@ -95,12 +95,14 @@ impl Simulation<'_, Cluster> {
         loop {
             let end = quiet.map_or(watch.end, |(until, _)| until.max(watch.end));
             let now = (self.now.get() + LOOK_EVERY.0).min(end).max(self.now.get());
-            let knew_pins = self.knows_pins();
+            let (knew_pins, listed) = (self.knows_pins(), self.listed_hosts());
             self.run_until(now);
             if !knew_pins && self.knows_pins() {
                 // Until now, marking a host lost had no effect. Its VMs may have become pinned.
                 self.account_for_lost_hosts();
             }
+            // A host outside the core can still join. Before that, nobody can mark it lost.
+            self.listed_hosts().difference(&listed).for_each(|node| self.account_for(*node));
             if now <= watch.log_open_until {
                 watch.log_end = self.system.checkers.log_end();
             }
@@ -131,6 +133,10 @@ impl Simulation<'_, Cluster> {
                 None => {}
             }
         }
+    }
+
+    fn listed_hosts(&self) -> BTreeSet<NodeId> {
+        self.system.checkers.state().iter().flat_map(|state| state.hosts.keys().copied()).collect()
     }
 
     fn knows_pins(&self) -> bool {

@@ -470,6 +470,10 @@ impl Checkers {
     /// The owner of `key` got an answer to a request that was sent when `since` was the newest revision.
     pub fn on_answer(&mut self, at: Time, key: Key, request: &Request, reply: &Reply, since: Revision) {
         let to = self.newest_revision();
+        if self.replay.revision() < Some(to) {
+            // The newest entries are known only from a disk. They may have changed a role.
+            return;
+        }
         let result = self.replay.access().answered(key, request, reply, (since, to));
         self.note(at, result);
     }

@@ -344,6 +344,28 @@ fn leader_warns_once_about_a_stuck_learner_and_not_about_a_lost_voter() {
     assert_eq!(stuck_hosts(&leader), [4]);
 }
 
+/// At any time, one of the two learners is available.
+#[test]
+fn learners_that_are_lost_in_turns_give_way_to_another_host() {
+    let mut leader = leader_with_stuck_workers(6, &[4, 5], SECOND * 20);
+    for available in [4, 5].repeat(4).into_iter().skip(1) {
+        leader.run_with_heartbeats(SECOND * 15, &[2, available, 6]);
+        leader.run_with_heartbeats(SECOND * 15, &[2, 4, 5, 6]);
+    }
+    assert_eq!(leader.node.membership().voters, nodes(&[1, 2, 6]), "{:?}", leader.proposals());
+    assert_eq!(stuck_hosts(&leader), [4, 5]);
+}
+
+#[test]
+fn wait_for_a_learner_pauses_while_it_is_lost() {
+    let mut leader = leader_with_stuck_workers(5, &[4, 5], SECOND * 30);
+    leader.run_with_heartbeats(SECOND * 100, &[2, 5]);
+    leader.run_with_heartbeats(SECOND * 10, &[2, 4, 5]);
+    assert_eq!(stuck_hosts(&leader), [5]);
+    leader.run_with_heartbeats(SECOND * 30, &[2, 4, 5]);
+    assert_eq!(stuck_hosts(&leader), [5, 4], "{:?}", leader.proposals());
+}
+
 #[test]
 fn voter_that_stores_no_entries_is_replaced() {
     let mut leader = leader_with_stalled_voters(3, 4, &[2]);

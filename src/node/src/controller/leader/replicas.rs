@@ -27,11 +27,19 @@ struct Replica {
     /// Since when it has been available, but of no use as a voter.
     unready_since: Option<Time>,
     is_stuck: bool,
+    /// How long it was in that state before it was last lost. A loss only pauses the wait.
+    unready_before: Duration,
 }
 
 checkpointed! {
     message!(Replicas { 2 all });
-    message!(Replica { 1 matched, 2 advanced_at, 3 unready_since, 4 is_stuck });
+    message!(Replica { 1 matched, 2 advanced_at, 3 unready_since, 4 is_stuck, 5 unready_before });
+}
+
+impl Replica {
+    fn unready_for(&self, now: Time) -> Duration {
+        self.unready_before + self.unready_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
 }
 
 impl Replicas {
@@ -54,12 +62,14 @@ impl Replicas {
             let is_learner = consensus.log().membership().learners.contains(&member.node);
             let is_ready = member.can_commit() && (member.caught_up || !is_learner);
             let unready_since = (member.available && !is_ready).then(|| old.unready_since.unwrap_or(now));
-            member.stuck = unready_since.is_some_and(|since| now.since(since) >= CATCH_UP_MAX);
+            let waited = if is_ready { Duration::ZERO } else { old.unready_for(now) };
+            let unready_before = if unready_since.is_some() { old.unready_before } else { waited };
+            member.stuck = waited >= CATCH_UP_MAX;
             if member.stuck && !old.is_stuck {
                 ctx.event(Event::ReplicaStuck { node: member.node, waited: CATCH_UP_MAX });
             }
-            let new =
-                Replica { matched: progress.matched, advanced_at, unready_since, is_stuck: member.stuck };
+            let (matched, is_stuck) = (progress.matched, member.stuck);
+            let new = Replica { matched, advanced_at, unready_since, is_stuck, unready_before };
             self.all.insert(member.node, new);
         }
     }

@@ -7,8 +7,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use blixard::net::{Address, KeyPair, Tls, connect, local_socket};
-use blixard_proto::v1::access_service_client::AccessServiceClient;
-use blixard_proto::v1::{GrantRequest, LogInRequest, UserRole};
+use blixard_proto::v1::UserRole;
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -24,6 +23,7 @@ use tower::{Service as _, ServiceExt as _};
 
 use super::cluster::Cluster;
 use super::large_state;
+use super::people::grant;
 
 /// The promise of `docs/understand/limits.md`, with 10,000 VMs.
 const MEMORY_MAX_MIB: u64 = 256;
@@ -153,7 +153,7 @@ async fn stays_below_its_limit(connections: usize, attacks: &[Attack]) {
     let before = peak_mib(cluster.pid(1));
 
     let viewer = KeyPair::generate().unwrap();
-    grant(&address, &viewer).await;
+    grant(&address, &viewer, UserRole::Viewer).await;
     let stranger = KeyPair::generate().unwrap();
     let (mut users, mut others) = (Vec::new(), Vec::new());
     for _ in 0..connections {
@@ -190,17 +190,4 @@ async fn stays_below_its_limit(connections: usize, attacks: &[Attack]) {
     println!("at most {peak} MiB, and {before} MiB before; others are answered after {:?}", began.elapsed());
     assert!(peak < MEMORY_MAX_MIB, "the daemon needed {peak} MiB, and {before} MiB before");
     drop(calls);
-}
-
-/// Makes the owner of a key a viewer.
-async fn grant(address: &str, viewer: &KeyPair) {
-    let login = KeyPair::generate().unwrap();
-    let mut admin = AccessServiceClient::new(local_user(address, 1).await);
-    let role = UserRole::Viewer.into();
-    let key = login.public().0.to_vec();
-    admin.grant(GrantRequest { id: None, name: "eve".into(), role, login: key }).await.unwrap();
-    let at = Address { at: address.to_owned(), key: None };
-    let channel = connect(Tls::new(&login).unwrap())(at).await.unwrap();
-    let key = viewer.public().0.to_vec();
-    AccessServiceClient::new(channel).log_in(LogInRequest { key }).await.unwrap();
 }

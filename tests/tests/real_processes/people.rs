@@ -8,9 +8,22 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use blixard::net::{Address, KeyPair, Tls, connect};
+use blixard_node::request::Write;
+use blixard_node::rng::Rng;
+use blixard_node::spec::VmName;
+use blixard_proto::v1::access_service_client::AccessServiceClient;
+use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
+use blixard_proto::v1::record_service_client::RecordServiceClient;
+use blixard_proto::v1::{BackupRequest, ExportRecordRequest, GrantRequest, LogInRequest, UserRole};
 use blixard_tests::binary::blixard;
+use tokio_stream::StreamExt as _;
+use tonic::Code;
+use tonic::transport::Channel;
 
+use super::client::spec;
 use super::cluster::{Cluster, wait};
+use super::memory::local_user;
 
 /// A user without rights on this machine.
 pub(crate) struct Person<'a> {
@@ -61,6 +74,20 @@ fn root(cluster: &Cluster, args: &str) -> (i32, String) {
     let mut command = Command::new(blixard());
     command.env_clear().args(args.split(' ')).args(["--server", cluster.address(1)]);
     outcome(command)
+}
+
+async fn connect_as(address: &str, key: &KeyPair) -> Channel {
+    connect(Tls::new(key).unwrap())(Address { at: address.to_owned(), key: None }).await.unwrap()
+}
+
+/// Gives the owner of a key a role, and the name "eve".
+pub(super) async fn grant(address: &str, owner: &KeyPair, role: UserRole) {
+    let login = KeyPair::generate().unwrap();
+    let mut admin = AccessServiceClient::new(local_user(address, 1).await);
+    let key = login.public().0.to_vec();
+    admin.grant(GrantRequest { id: None, name: "eve".into(), role: role.into(), login: key }).await.unwrap();
+    let key = owner.public().0.to_vec();
+    AccessServiceClient::new(connect_as(address, &login).await).log_in(LogInRequest { key }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -133,4 +160,32 @@ async fn host_without_a_leader_ends_the_open_log_of_a_person() {
     assert!(wait(&mut log).is_some_and(|status| !status.success()), "the log stays open");
     let said = std::io::read_to_string(log.stderr.take().unwrap()).unwrap();
     assert!(said.contains("no leader"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn downloads_end_when_their_admin_loses_that_role() {
+    let cluster = Cluster::one().await;
+    // Random text cannot be compressed, so neither download fits into the buffers of its connection.
+    let mut rng = Rng::new(1, 0);
+    let create = |number| {
+        let text: String = (0..12_000).map(|_| format!("{:x}", rng.u64())).collect();
+        let spec = spec(&format!("command = [\"true\", \"{text}\"]\n")).into();
+        Write::CreateVm { name: VmName::new(format!("vm-{number}")).unwrap(), spec }
+    };
+    cluster.caller().change(&(0..16).map(create).collect::<Vec<_>>()).await;
+    let (address, eve) = (cluster.address(1), KeyPair::generate().unwrap());
+    grant(address, &eve, UserRole::Admin).await;
+
+    let backup = ClusterServiceClient::new(connect_as(address, &eve).await).backup(BackupRequest {}).await;
+    let everything = ExportRecordRequest { node: None, since_ms: 0, until_ms: u64::MAX };
+    let record = RecordServiceClient::new(connect_as(address, &eve).await).export_record(everything).await;
+    let (mut backup, record) = (backup.unwrap().into_inner(), record.unwrap().into_inner());
+    assert!(backup.message().await.unwrap().is_some());
+    assert_eq!(root(&cluster, "cluster grant eve --role operator").0, 0);
+    tokio::time::sleep(Duration::from_secs(8)).await;
+
+    let refusal = backup.filter_map(Result::err).next().await.expect("the whole backup was sent");
+    assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+    let mut problems = record.map(|chunk| chunk.unwrap().problem).filter(|problem| !problem.is_empty());
+    assert_eq!(problems.next().await.expect("the whole record was sent"), refusal.message());
 }

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_node::access::UserRole;
 use blixard_node::error::RequestError;
 use blixard_node::ids::Revision;
 use blixard_node::recovery::backup_head;
@@ -40,8 +41,14 @@ pub(super) fn open(api: Api, hang_up: impl FnOnce() + Send + 'static) -> Result<
     })?;
     let (chunks, stream) = mpsc::channel(1);
     tokio::spawn(async move {
-        let sent = match snapshot(&api).await {
-            Ok(snapshot) => send(&snapshot, &chunks).await,
+        let download = async { Ok(send(&*snapshot(&api).await?, &chunks).await) };
+        let ended = tokio::select! {
+            biased;
+            refusal = api.role_lost(UserRole::Admin) => Err(refusal),
+            ended = download => ended,
+        };
+        let sent = match ended {
+            Ok(sent) => sent,
             Err(error) => timeout(CHUNK_MAX, chunks.send(Err(error))).await.map(drop),
         };
         if sent.is_err() {

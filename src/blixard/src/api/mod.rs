@@ -24,6 +24,7 @@ mod record;
 mod refusals;
 #[cfg(not(madsim))]
 mod requests;
+mod revocation;
 mod sessions;
 #[cfg(not(madsim))]
 mod unread;

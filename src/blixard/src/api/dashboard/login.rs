@@ -24,7 +24,7 @@ use super::answers::{self, Answer};
 use super::server::Browser;
 use super::tickets::{Ticket, Tickets};
 use crate::api::Api;
-use crate::api::guest::is_refusal;
+use crate::api::revocation::is_refusal;
 use crate::net::KeyPair;
 
 pub(super) const LINK_TTL: Duration = Duration::from_secs(10 * 60);

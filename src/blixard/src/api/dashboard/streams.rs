@@ -26,7 +26,8 @@ use super::answers::{self, Answer};
 use super::login::Session;
 use super::server::Browser;
 use super::tickets::Ticket;
-use crate::api::guest::{Output, console, is_refusal, logs, while_permitted};
+use crate::api::guest::{Output, console, logs, while_permitted};
+use crate::api::revocation::is_refusal;
 
 /// The number of earlier lines with which a log begins.
 const LINES: u64 = 1_000;

@@ -32,11 +32,10 @@ use blixard_proto::v1::{
     ConsoleInput, ConsoleOutput, ExecRequest, ExecResponse, LogsChunk, LogsRequest, SshInput, SshOutput,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response as Answer, Status, Streaming};
+use tonic::{Request, Response as Answer, Status, Streaming};
 
 use super::{Api, Services, unexpected};
 use crate::hypervisor::run_dir::StateDir;
@@ -47,12 +46,6 @@ const STREAMS_MAX: usize = 256;
 
 /// The length of the queue between a source and its connection.
 const CHUNKS_MAX: usize = 2;
-
-/// How often the role of a person with an open log, console or copy is checked.
-const PERMISSION_CHECK: Duration = Duration::from_secs(5);
-
-/// How long such a stream stays open while no leader confirms the role. An election takes less time.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(30);
 
 /// How long a VM's host may take to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -117,7 +110,7 @@ impl GuestService for Services {
         api.require(UserRole::Operator).await?;
         tokio::select! {
             result = exec::run(&api, request.into_inner()) => result.map(Answer::new),
-            refusal = role_lost(&api) => Err(refusal),
+            refusal = api.role_lost(UserRole::Operator) => Err(refusal),
         }
     }
 }
@@ -143,32 +136,13 @@ pub(super) fn while_permitted<T: Send + 'static>(
         let refusal = tokio::select! {
             () = copy => return,
             () = sender.closed() => return,
-            refusal = role_lost(&api) => refusal,
+            refusal = api.role_lost(UserRole::Operator) => refusal,
         };
         // First, because a person who does not read could otherwise go on writing.
         drop(stream);
         let _ = sender.send(Err(refusal)).await;
     });
     Box::pin(ReceiverStream::new(receiver))
-}
-
-/// Ready when the caller is no operator any more, or when that has been unknown for too long. This host may be cut
-/// off from a leader that has taken the role away.
-async fn role_lost(api: &Api) -> Status {
-    let mut confirmed = Instant::now();
-    loop {
-        sleep(PERMISSION_CHECK).await;
-        match timeout_at(confirmed + UNCONFIRMED_MAX, api.require(UserRole::Operator)).await {
-            Ok(Ok(())) => confirmed = Instant::now(),
-            Ok(Err(error)) if is_refusal(&error) => return error,
-            Ok(Err(_)) => {}
-            Err(_) => return status(&RequestError::NoLeader),
-        }
-    }
-}
-
-pub(super) fn is_refusal(status: &Status) -> bool {
-    matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
 }
 
 impl Api {

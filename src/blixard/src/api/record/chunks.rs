@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_node::access::UserRole;
 use blixard_node::error::RequestError;
 use blixard_proto::error::status;
 use blixard_proto::v1::RecordChunk;
@@ -30,21 +31,28 @@ pub(super) type Chunks = Pin<Box<dyn tokio_stream::Stream<Item = Result<RecordCh
 #[derive(Clone)]
 pub(super) struct Sender(mpsc::Sender<Result<RecordChunk, Status>>);
 
-/// Opens a stream that `fill` writes. If the client stops reading, its connection is ended with `hang_up`.
-pub(super) fn open<F: Future<Output = Result<(), String>> + Send + 'static>(
+/// Opens a stream that `fill` writes, while the caller has the role that it `needs`. If the client stops reading,
+/// its connection is ended with `hang_up`.
+pub(super) async fn open<F: Future<Output = Result<(), String>> + Send + 'static>(
     api: Api,
+    needs: UserRole,
     hang_up: impl FnOnce() + Send + 'static,
     fill: impl FnOnce(Api, Sender) -> F,
 ) -> Result<Response<Chunks>, Status> {
+    api.require(needs).await?;
     let place = Arc::clone(&api.records.streams).try_acquire_owned().map_err(|_| {
         let what = "this member's list of records that are being sent".into();
         status(&RequestError::Overloaded { what, max: STREAMS_MAX as u64 })
     })?;
     let (sender, stream) = mpsc::channel(1);
     let sender = Sender(sender);
-    let filled = fill(api, sender.clone());
+    let filled = fill(api.clone(), sender.clone());
     tokio::spawn(async move {
-        match filled.await {
+        let ended = tokio::select! {
+            ended = filled => ended,
+            refusal = api.role_lost(needs) => Err(refusal.message().into()),
+        };
+        match ended {
             Ok(()) => {}
             Err(problem) if problem == SLOW => hang_up(),
             Err(problem) => drop(sender.send(RecordChunk { problem, ..Default::default() }).await),

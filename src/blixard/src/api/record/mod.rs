@@ -112,34 +112,35 @@ impl RecordService for Services {
 
     async fn export_record(&self, request: Request<ExportRecordRequest>) -> Result<Response<Chunks>, Status> {
         let (api, hang_up) = (self.api(&request), access::hang_up(&request));
-        api.require(UserRole::Admin).await?;
         let mut request = request.into_inner();
         let (me, times) = (api.me.0, [request.since_ms, request.until_ms].map(WallMs));
-        chunks::open(api, hang_up, async move |api, sender| match api.other(request.node.take()) {
-            Some(other) => {
-                sender
-                    .relay(api.forward(other, async |mut host| host.export_record(request).await).await?)
-                    .await
-            }
-            None => {
-                sender
-                    .blocks(
-                        api.records
-                            .read_on(&api.records.exports, move |recorder| recorder.export(me, times))
-                            .await?,
-                    )
-                    .await
+        chunks::open(api, UserRole::Admin, hang_up, async move |api, sender| {
+            match api.other(request.node.take()) {
+                Some(other) => {
+                    sender
+                        .relay(api.forward(other, async |mut host| host.export_record(request).await).await?)
+                        .await
+                }
+                None => {
+                    sender
+                        .blocks(
+                            api.records
+                                .read_on(&api.records.exports, move |recorder| recorder.export(me, times))
+                                .await?,
+                        )
+                        .await
+                }
             }
         })
+        .await
     }
 
     type ModelStream = Chunks;
 
     async fn model(&self, request: Request<ModelRequest>) -> Result<Response<Chunks>, Status> {
         let (api, hang_up) = (self.api(&request), access::hang_up(&request));
-        api.require(UserRole::Operator).await?;
         let node = request.into_inner().node;
-        chunks::open(api, hang_up, async move |api, sender| match api.other(node) {
+        chunks::open(api, UserRole::Operator, hang_up, async move |api, sender| match api.other(node) {
             Some(other) => {
                 sender
                     .relay(
@@ -150,6 +151,7 @@ impl RecordService for Services {
             }
             None => model::send(&api, sender).await,
         })
+        .await
     }
 }
 

@@ -10,7 +10,7 @@ use blixard_node::error::RequestError;
 use blixard_node::ids::{NodeId, Revision};
 use blixard_node::key::Key;
 use blixard_node::level::Level;
-use blixard_node::request::{Read, Reply, Request, Write};
+use blixard_node::request::{Read, Reply, Request, Response, Write};
 use blixard_node::state::{Author, State};
 use blixard_node::time::WallMs;
 
@@ -216,8 +216,7 @@ impl Access {
         later.chain([self.rank_at(key, from)])
     }
 
-    /// The owner of `key` got an answer. `during` are the newest revisions at the time of the request, and
-    /// at that of the answer.
+    /// The owner of `key` got an answer. `during` are the oldest and the newest revision whose roles may count.
     pub(super) fn answered(
         &self,
         key: Key,
@@ -233,6 +232,9 @@ impl Access {
         let refused = matches!(reply, Err(RequestError::UnknownCaller | RequestError::RoleTooLow { .. }));
         let wrong = if refused {
             ranks.all(|rank| rank >= needed).then_some("was refused, although the role permitted it")
+        } else if let Ok(Response::Caller { role, .. }) = reply {
+            // The daemon uses this role for everything that the node does not decide.
+            ranks.all(|had| had != rank(*role)).then_some("named a role that the caller did not have")
         } else if reply.is_ok() {
             ranks.all(|rank| rank < needed).then_some("was answered, although no role permitted it")
         } else {

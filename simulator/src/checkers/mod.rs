@@ -18,6 +18,7 @@ mod durability;
 mod duties;
 mod effects;
 mod election;
+mod end_of_run;
 mod ends;
 mod feature_level;
 mod fences;
@@ -73,11 +74,7 @@ use crate::trace::violation::{Finding, Violation};
 use crate::workload::TwoAnswers;
 use crate::workload::history::Operation;
 use history::History;
-use linearizability::vm::{VmModel, from_operation};
-use linearizability::{Limits, Verdict};
-
-/// The most configurations that the search for one VM name remembers.
-const CONFIGURATIONS_MAX: usize = 1_000_000;
+use linearizability::vm::from_operation;
 
 /// All checkers of one run.
 #[derive(Debug)]
@@ -467,7 +464,7 @@ impl Checkers {
         }
     }
 
-    /// The owner of `key` got an answer to a request that was sent when `since` was the newest revision.
+    /// The owner of `key` got an answer. It must fit a role that the key had at the revision `since`, or later.
     pub fn on_answer(&mut self, at: Time, key: Key, request: &Request, reply: &Reply, since: Revision) {
         let to = self.newest_revision();
         if self.replay.revision() < Some(to) {
@@ -482,6 +479,16 @@ impl Checkers {
     #[must_use]
     pub fn newest_revision(&self) -> Revision {
         self.replay.newest_applied().unwrap_or_default()
+    }
+
+    /// The oldest revision from which `node` may take the roles for a stale read.
+    pub(crate) fn applied_by(&self, node: NodeId) -> Revision {
+        self.replicas.newest(node)
+    }
+
+    /// The disk of `node` may have lost its last write without an error.
+    pub(crate) fn on_doubtful_disk(&mut self, node: NodeId) {
+        self.replicas.forget(node);
     }
 
     /// A request got two different final answers.
@@ -503,67 +510,6 @@ impl Checkers {
             let message =
                 format!("{what} of host {} has {len} entries, but at most {max} are allowed", node.0);
             self.note(at, Err(Finding::new("bounded-queues", message).nodes([node])));
-        }
-    }
-
-    /// The steps until the healed cluster has converged: it has a leader, one state, the feature level that all
-    /// hosts support, and every VM runs where it should. The check reads every VM, so do not call it after every
-    /// event.
-    pub(crate) fn missing<N: NodeView>(&self, core: &[&N], up: &BTreeMap<NodeId, Up>) -> Vec<Missing> {
-        let mut missing = convergence::missing(core, up, &self.single_run, &self.replay);
-        let Some((leader, state)) =
-            convergence::leader_of(core).and_then(|leader| Some((leader, leader.state()?)))
-        else {
-            return missing;
-        };
-        let members = up.keys().filter(|node| state.hosts.contains_key(node));
-        missing.extend(members.flat_map(|node| self.requests.unanswered(*node)));
-        let levels = up.iter().map(|(node, up)| (*node, up.level)).collect();
-        let level = self.feature_level.settled(leader, &levels).err();
-        missing.extend(level.map(|problem| Missing::new(problem, leader.id(), "update the feature levels")));
-        // A restored cluster leaves the volumes of VMs that were being deleted.
-        if missing.is_empty() && !self.replay.has_gaps() && !self.is_restored {
-            let left = self.volumes.removed(state, &self.replay).err();
-            missing.extend(left.map(|problem| Missing::new(problem, None, "remove that data")));
-        }
-        missing
-    }
-
-    /// The end of the run: the cluster has converged, and the histories of all clients are complete.
-    ///
-    /// # Errors
-    /// The search could not decide within its limits whether the histories are linearizable.
-    pub fn finish<N: NodeView>(&mut self, at: Time, core: &[&N]) -> Result<(), String> {
-        let leader = convergence::leader_of(core);
-        for node in core.iter().filter(|node| leader.is_some_and(|leader| leader.replicates_to(node.id()))) {
-            let result = self.durability.holds_at(*node, &self.applied);
-            self.note(at, result);
-        }
-        self.finish_histories(at)
-    }
-
-    /// The end of a run whose cluster did not converge. Checks the histories of the clients.
-    ///
-    /// # Errors
-    /// As [`Self::finish`].
-    pub fn finish_histories(&mut self, at: Time) -> Result<(), String> {
-        let limits = Limits { configurations_max: CONFIGURATIONS_MAX };
-        let histories = self.histories.iter().map(|(name, history)| (name, history.ops.as_slice()));
-        match linearizability::check_all(&VmModel, histories, limits) {
-            Ok(()) | Err((_, Verdict::Linearizable)) => Ok(()),
-            Err((name, Verdict::Undecided { reason })) => {
-                Err(format!("cannot check the answers about VM {name}: {reason}"))
-            }
-            Err((name, Verdict::Illegal(illegal))) => {
-                let history = &self.histories[name];
-                let open = illegal.open.iter().copied().take(History::OPEN_SHOWN);
-                let finding =
-                    Finding::new("linearizability", history.explain(&illegal)).named(name).operations(
-                        [illegal.operation].into_iter().chain(open).map(|number| history.ops[number].invoked),
-                    );
-                self.note(at, Err(finding));
-                Ok(())
-            }
         }
     }
 

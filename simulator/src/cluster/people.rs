@@ -1,8 +1,8 @@
 //! People who use the cluster with an own key, and admins who give and take away their roles.
 //!
-//! Each request is sent once. Keys are used after they were replaced or revoked, too.
+//! Keys are used after they were replaced or revoked, too. So are the IDs of earlier changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use blixard_node::access::{Caller, PersonName, UserRole};
 use blixard_node::ids::{ClientId, NodeId, RequestId, Revision, Ticket};
@@ -23,13 +23,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(600);
 const REQUESTS_AT_ONCE: usize = 4;
 /// The number of requests whose answers are recognized.
 const PENDING_MAX: usize = 1_024;
+/// The number of changes that may be repeated.
+const CHANGES_MAX: usize = 64;
 
 /// A request without an answer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pending {
     caller: Caller,
     request: Request,
-    /// The newest revision when it was sent.
+    /// The oldest revision whose roles may decide the answer.
     since: Revision,
 }
 
@@ -40,6 +42,8 @@ pub(super) struct People {
     /// All keys that anybody has had, and one that nobody has.
     keys: Vec<Key>,
     pending: BTreeMap<Ticket, Pending>,
+    /// The newest changes. A retry may get the answer of the first attempt, whatever the role is by then.
+    changes: VecDeque<Pending>,
     next_ticket: u64,
     ended: bool,
 }
@@ -47,7 +51,8 @@ pub(super) struct People {
 impl People {
     pub(super) fn new(count: u64, mut rng: Rng) -> Self {
         let keys = vec![new_key(&mut rng)];
-        Self { rng, count, keys, pending: BTreeMap::new(), next_ticket: TICKETS, ended: false }
+        let (pending, changes) = Default::default();
+        Self { rng, count, keys, pending, changes, next_ticket: TICKETS, ended: false }
     }
 
     pub(super) fn owns(&self, ticket: Ticket) -> bool {
@@ -62,11 +67,27 @@ impl People {
     /// Ignores the answers to all requests so far.
     pub(super) fn forget_requests(&mut self) {
         self.pending.clear();
+        self.changes.clear();
     }
 
     /// Sends nothing more.
     pub(super) fn end(&mut self) {
         self.ended = true;
+    }
+
+    fn is_active(&self) -> bool {
+        self.count > 0 && !self.ended
+    }
+
+    /// Gives a request its ticket, and waits for the answer.
+    fn expect(&mut self, pending: Pending) -> Ticket {
+        let ticket = Ticket(self.next_ticket);
+        self.next_ticket += 1;
+        self.pending.insert(ticket, pending);
+        if self.pending.len() > PENDING_MAX {
+            self.pending.pop_first();
+        }
+        ticket
     }
 
     fn name(&mut self) -> PersonName {
@@ -153,7 +174,7 @@ impl Simulation<'_, Cluster> {
     /// Begins or goes on after a pause.
     pub(super) fn plan_people(&mut self) {
         let people = &mut self.system.people;
-        if people.count > 0 && !people.ended {
+        if people.is_active() {
             let at = self.now.get() + people.rng.between(1, PAUSE_MAX.0);
             self.queue.push(at, Event::System(ClusterEvent::People));
         }
@@ -161,9 +182,23 @@ impl Simulation<'_, Cluster> {
 
     /// Sends a few changes to a new leader, before it has applied everything.
     pub(super) fn ask_new_leader(&mut self, leader: NodeId) {
-        let is_asked = self.system.askable.contains(&leader);
-        if is_asked && self.system.people.count > 0 && !self.system.people.ended {
+        if self.system.askable.contains(&leader) && self.system.people.is_active() {
             self.change_vms(leader);
+        }
+    }
+
+    /// Lets a stale read arrive before the first turn of a process, which has only read its disk so far.
+    pub(super) fn ask_new_process(&mut self, number: usize) {
+        let to = self.hosts[number].node;
+        let is_asked = self.is_followed(number) && self.system.askable.contains(&to);
+        let people = &mut self.system.people;
+        if is_asked && people.is_active() && self.scenario.workload.people_read_stale.draw(&mut people.rng) {
+            let request = Request::Read { read: Read::Caller, consistency: Consistency::Stale };
+            let (caller, since) = (Caller::Key(people.any_key()), self.system.checkers.applied_by(to));
+            let ticket = people.expect(Pending { caller, request: request.clone(), since });
+            self.trace_request(to, ticket, 0, &request);
+            let event = Event::Request { host: number as u16, to, ticket, request: Box::new(request) };
+            self.queue.push(self.now.get(), event);
         }
     }
 
@@ -190,8 +225,20 @@ impl Simulation<'_, Cluster> {
             } else {
                 self.ask_anything(to);
             }
+            self.maybe_retry(to);
         }
         self.plan_people();
+    }
+
+    fn maybe_retry(&mut self, to: NodeId) {
+        let people = &mut self.system.people;
+        if self.scenario.workload.people_retry.draw(&mut people.rng) {
+            // Half of the retries meet their first attempt while it may still be open.
+            let ages = if people.rng.ratio(1, 2) { REQUESTS_AT_ONCE } else { CHANGES_MAX };
+            if let Some(change) = people.changes.get(people.rng.below(ages as u64) as usize).cloned() {
+                self.send_as_person(to, change);
+            }
+        }
     }
 
     /// Lets somebody try any request, whatever their role.
@@ -206,7 +253,6 @@ impl Simulation<'_, Cluster> {
             born: self.system.checkers.newest_revision(),
         };
         let request = match self.odd_request(id, &mut rng) {
-            // A replica that is behind may not know yet that a role has ended.
             Request::Read { read, .. } => Request::Read { read, consistency: Consistency::Linearizable },
             Request::Backup { .. } => Request::Backup { from: id.born },
             request => request,
@@ -215,17 +261,26 @@ impl Simulation<'_, Cluster> {
     }
 
     fn ask_as_person(&mut self, to: NodeId, (caller, mut request): (Caller, Request)) {
-        let since = self.system.checkers.newest_revision();
-        let people = &mut self.system.people;
-        if let Request::Write { id, .. } = &mut request {
-            id.born = since;
+        let mut since = self.system.checkers.newest_revision();
+        let (people, stale) = (&mut self.system.people, self.scenario.workload.people_read_stale);
+        match &mut request {
+            Request::Write { id, .. } => {
+                id.born = since;
+                people.changes.truncate(CHANGES_MAX - 1);
+                people.changes.push_front(Pending { caller, request: request.clone(), since });
+            }
+            Request::Read { consistency, .. } if stale.draw(&mut people.rng) => {
+                // A replica that is behind may not know yet that a role has ended.
+                (*consistency, since) = (Consistency::Stale, self.system.checkers.applied_by(to));
+            }
+            _ => {}
         }
-        let ticket = Ticket(people.next_ticket);
-        people.next_ticket += 1;
-        people.pending.insert(ticket, Pending { caller, request: request.clone(), since });
-        if people.pending.len() > PENDING_MAX {
-            people.pending.pop_first();
-        }
+        self.send_as_person(to, Pending { caller, request, since });
+    }
+
+    fn send_as_person(&mut self, to: NodeId, pending: Pending) {
+        let request = pending.request.clone();
+        let ticket = self.system.people.expect(pending);
         self.ask(to, ticket, 0, request);
     }
 

@@ -93,6 +93,7 @@ impl Simulation<'_, Cluster> {
                     self.counts.rot_harmless += 1;
                     // If bits have flipped in the last write and in its mark, that write looks unfinished.
                     host.own.persistence = Default::default();
+                    self.system.checkers.on_doubtful_disk(host.node);
                 }
                 host.own.busy_until = self.now.get();
                 host.own.shown = Shown::default();
@@ -118,6 +119,7 @@ impl Simulation<'_, Cluster> {
                 if self.hosts[number].own.hypervisor.get().alive().next().is_some() {
                     self.trigger(Trigger::Adoption, number);
                 }
+                self.ask_new_process(number);
                 self.plan_wake(number);
                 self.discover_after(number, DISCOVER_FIRST);
                 if recovering {

@@ -293,6 +293,10 @@ settings! {
         /// After the cluster has recovered, clients start the VMs and then delete them. That shows
         /// damage that only later requests run into.
         clean_up: bool = false => random.half(),
+        /// How often a person repeats one of their last changes, at any host.
+        people_retry: Chance = Chance::NEVER => random.chance(2, 10),
+        /// How often a person accepts a stale answer. Such reads also meet the first turn of a process.
+        people_read_stale: Chance = Chance::NEVER => random.chance(1, 4),
     }
 }
 

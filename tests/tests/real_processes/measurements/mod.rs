@@ -27,6 +27,7 @@ mod writes;
 use std::fmt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::cluster::Place;
@@ -66,8 +67,15 @@ fn timed_sync(sync: Duration) -> Option<Place> {
     folder.is_dir().then(|| Place { folder: Some(folder), env, ..Place::default() })
 }
 
-/// Builds the library of `tests/shim`. Prints why and returns `None` if there is no C compiler.
+/// The library of `tests/shim`, or `None` if there is no C compiler.
 pub(crate) fn shim() -> Option<PathBuf> {
+    // The tests of a process would otherwise write to the same file at the same time.
+    static SHIM: OnceLock<Option<PathBuf>> = OnceLock::new();
+    SHIM.get_or_init(build_shim).clone()
+}
+
+/// Builds that library, or prints why it cannot.
+fn build_shim() -> Option<PathBuf> {
     let target = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("shim.so");
     let new = target.with_extension(std::process::id().to_string());
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/shim/shim.c");

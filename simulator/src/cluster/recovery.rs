@@ -95,14 +95,14 @@ impl Simulation<'_, Cluster> {
         loop {
             let end = quiet.map_or(watch.end, |(until, _)| until.max(watch.end));
             let now = (self.now.get() + LOOK_EVERY.0).min(end).max(self.now.get());
-            let (knew_pins, listed) = (self.knows_pins(), self.listed_hosts());
+            let (knew_pins, joined) = (self.knows_pins(), self.joined_hosts());
             self.run_until(now);
             if !knew_pins && self.knows_pins() {
                 // Until now, marking a host lost had no effect. Its VMs may have become pinned.
                 self.account_for_lost_hosts();
             }
-            // A host outside the core can still join. Before that, nobody can mark it lost.
-            self.listed_hosts().difference(&listed).for_each(|node| self.account_for(*node));
+            // A host outside the core can still join. That undoes what the operator has said about it.
+            self.joined_hosts().difference(&joined).for_each(|node| self.account_for(*node));
             if now <= watch.log_open_until {
                 watch.log_end = self.system.checkers.log_end();
             }
@@ -135,8 +135,10 @@ impl Simulation<'_, Cluster> {
         }
     }
 
-    fn listed_hosts(&self) -> BTreeSet<NodeId> {
-        self.system.checkers.state().iter().flat_map(|state| state.hosts.keys().copied()).collect()
+    /// The hosts that have joined. A restored cluster also lists those that have not joined again.
+    fn joined_hosts(&self) -> BTreeSet<NodeId> {
+        let hosts = self.system.checkers.state().into_iter().flat_map(|state| state.hosts.iter());
+        hosts.filter(|(_, host)| host.has_joined()).map(|(node, _)| *node).collect()
     }
 
     fn knows_pins(&self) -> bool {

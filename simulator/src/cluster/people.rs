@@ -1,6 +1,6 @@
 //! People who use the cluster with an own key, and admins who give and take away their roles.
 //!
-//! Keys are used after they were replaced or revoked, too. So are the IDs of earlier changes.
+//! Keys are used after they were replaced or revoked, too. Some changes are sent again.
 
 use std::collections::{BTreeMap, VecDeque};
 

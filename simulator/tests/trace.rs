@@ -1,13 +1,14 @@
 //! Trace files: a written run can be read back, and `docs/extend/traces.md` documents every kind of
 //! line.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use blixard_sim::cluster::Blixard;
 use blixard_sim::engine::SystemUnderTest as _;
 use blixard_sim::scenario::{self, Scenario};
 use blixard_sim::trace::file::{End, Header, Writer, parse};
-use blixard_sim::trace::{self, Entry, Sink};
+use blixard_sim::trace::{self, Entry, Kind, Sink};
 
 /// The text before the generated tables.
 const MARK: &str = "do not edit below. -->\n\n";
@@ -51,4 +52,17 @@ fn recorded_run_is_read_back() {
     let read = parse("everything", &content).unwrap_or_else(|error| panic!("{error}"));
     assert!(read.entries == entries, "the file has other entries than the run");
     assert_eq!((read.header, read.end), (header, end));
+}
+
+#[test]
+fn entries_are_shown_although_the_log_is_compacted_at_once() {
+    let text = "name = 'compaction'\n[run]\nduration = '20s'\n[cluster]\nvoters = 1\nsnapshot_every = 1\nkeep_entries = 0";
+    let scenario = Scenario::parse("compaction", text).expect("a scenario");
+    let mut entries = Vec::new();
+    Blixard::default().run(&scenario, 7, Some(&mut entries));
+    let indexes = |kind| -> BTreeSet<u64> {
+        entries.iter().filter(|entry: &&Entry| entry.kind == kind).map(|entry| entry.numbers()[0]).collect()
+    };
+    assert!(indexes(Kind::Compacted).len() > 10);
+    assert_eq!(indexes(Kind::Decided), indexes(Kind::Applied));
 }

@@ -11,6 +11,7 @@ use blixard_node::state::{State, Vm};
 use super::model::plans::{CHOICE_MAX, best, priority, waiting};
 use super::model::room::Room;
 use super::model::{host_of, needs_host, should_run};
+use super::written_entries::WrittenEntries;
 use super::{Finding, LogView, NodeView};
 
 /// The proposals of a leader's turn. Each must be right for one of the states that the leader had in that turn.
@@ -23,12 +24,12 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
-    pub(super) fn of(node: &impl NodeView, before: Option<LogView>) -> Self {
+    pub(super) fn of(node: &impl NodeView, before: Option<LogView>, written: &WrittenEntries) -> Self {
         let Some(before) = before.filter(|before| before.is_leader) else { return Self::default() };
         let last =
             node.log().filter(|log| log.is_leader && log.term == before.term).map_or(0, |log| log.last_index);
-        let commands =
-            (before.last_index + 1..=last).filter_map(|index| decode_command(node.log_data(index)?).ok());
+        let commands = (before.last_index + 1..=last)
+            .filter_map(|index| decode_command(written.content(node, index, before.term)?).ok());
         Self { open: commands.map(|command| command.action).collect(), next: before.applied }
     }
 

@@ -50,6 +50,7 @@ pub(crate) mod turns;
 mod view;
 mod volumes;
 pub(crate) mod warnings;
+mod written_entries;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,6 +64,7 @@ use blixard_node::message::Heartbeat;
 use blixard_node::request::{Reply, Request, Response, Write};
 use blixard_node::spec::{Phase, Resources, VmName};
 use blixard_node::state::State;
+use blixard_node::stored::LogEntry;
 use blixard_node::time::{Duration, Time};
 
 pub(crate) use convergence::Up;
@@ -89,6 +91,7 @@ pub struct Checkers {
     log_matching: log_matching::LogMatching,
     applied: applied::StateHashes,
     replay: replay::Replay,
+    written: written_entries::WrittenEntries,
     durability: durability::Durability,
     single_run: single_run::SingleRun,
     capacity: capacity::Capacity,
@@ -145,6 +148,7 @@ impl Checkers {
             log_matching: log_matching::LogMatching::default(),
             applied: applied::StateHashes::default(),
             replay: replay::Replay::default(),
+            written: written_entries::WrittenEntries::default(),
             durability: durability::Durability::default(),
             single_run: single_run::SingleRun::default(),
             capacity: capacity::Capacity::default(),
@@ -184,6 +188,7 @@ impl Checkers {
         self.log_matching = log_matching::LogMatching::default();
         self.applied = applied::StateHashes::default();
         self.replay = replay::Replay::default();
+        self.written = written_entries::WrittenEntries::default();
         self.durability = durability::Durability::default();
         self.volumes = volumes::Volumes::default();
         self.artifacts = artifacts::Artifacts::default();
@@ -244,11 +249,21 @@ impl Checkers {
         self.note(at, result);
     }
 
+    /// A node has begun to write these entries.
+    pub(crate) fn on_write(&mut self, entries: &[LogEntry]) {
+        self.written.add(entries, self.replay.revision().unwrap_or_default());
+    }
+
+    /// The content of an entry that `node` has applied in this turn, even if it has compacted its log since.
+    pub(crate) fn entry<'a>(&'a self, node: &'a impl NodeView, index: u64, term: u64) -> Option<&'a [u8]> {
+        self.written.content(node, index, term)
+    }
+
     /// `node` has completed a turn. This must be called before anything that the turn sent arrives.
     pub fn on_turn(&mut self, at: Time, node: &impl NodeView, events: &[Event]) {
         let before = self.logs.get(&node.id()).copied();
         self.look_at_log(at, node);
-        let mut proposals = decisions::Proposals::of(node, before);
+        let mut proposals = decisions::Proposals::of(node, before, &self.written);
         proposals.compare(self.replay.state());
         for event in events {
             let result = match event {
@@ -257,7 +272,7 @@ impl Checkers {
                     let node_term = node.log().map_or(0, |log| log.term);
                     match self.applied.applied((node.id(), node_term), *revision, *term, *state_hash) {
                         Ok(false) => Ok(()),
-                        Ok(true) => self.first_applied(at, node, *revision, *state_hash),
+                        Ok(true) => self.first_applied(at, node, *revision, *term, *state_hash),
                         Err(finding) => Err(finding),
                     }
                 }
@@ -360,10 +375,12 @@ impl Checkers {
         &mut self,
         at: Time,
         node: &impl NodeView,
-        revision: blixard_node::ids::Revision,
+        revision: Revision,
+        term: u64,
         state_hash: u64,
     ) -> Result<(), Finding> {
-        let effect = self.replay.applied(node, revision, state_hash)?;
+        let data = self.written.content(node, revision.0, term);
+        let effect = self.replay.applied(node, revision, data, state_hash)?;
         let trial = self
             .trials
             .as_mut()

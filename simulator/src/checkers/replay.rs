@@ -163,11 +163,12 @@ pub(super) struct Effect {
 }
 
 impl Replay {
-    /// Applies an entry that `node` has just applied, unless another node was first.
+    /// Applies an entry that `node` has just applied, unless another node was first. `data` is its content.
     pub(super) fn applied(
         &mut self,
         node: &impl NodeView,
         revision: Revision,
+        data: Option<&[u8]>,
         state_hash: u64,
     ) -> Result<Effect, Finding> {
         let Some(state) = &mut self.state else { return self.resync(node) };
@@ -182,7 +183,7 @@ impl Replay {
             state.revision = revision;
             return Ok(Effect::default());
         }
-        match node.log_data(revision.0).map(decode_command) {
+        match data.map(decode_command) {
             None | Some(Err(_)) => self.resync(node),
             Some(Ok(command)) => self.apply(revision, &command, state_hash),
         }

@@ -315,7 +315,7 @@ mod tests {
         cluster.create("a", 1);
         cluster.create("b", 2);
         let newest = cluster.state.revision;
-        replay.applied(&cluster, newest, cluster.state.hash()).expect("holds");
+        replay.applied(&cluster, newest, None, cluster.state.hash()).expect("holds");
         assert_eq!(
             check(&list(&cluster, newest.0 - 1, 0), &replay),
             Ok(false),

@@ -51,6 +51,22 @@ fn correct_run_passes_and_is_counted() {
 }
 
 #[test]
+fn entry_that_is_compacted_in_its_turn_is_checked() {
+    let violation = |written_term| {
+        let mut checkers = Checkers::new(Duration::from_secs(1), Duration::from_secs(8));
+        let mut cluster = Cluster::new();
+        checkers.on_turn(Time(1), &cluster, &[applied(&cluster)]);
+        cluster.create("a", 1);
+        checkers.on_write(&[LogEntry { term: written_term, ..cluster.compact() }]);
+        let wrong = Event::Applied { revision: cluster.state.revision, term: 1, state_hash: 7 };
+        checkers.on_turn(Time(2), &cluster, &[wrong]);
+        checkers.violation().map(|violation| violation.property)
+    };
+    assert_eq!(violation(1), Some("state-hash"));
+    assert_eq!(violation(2), None, "an entry of another term is not the applied one");
+}
+
+#[test]
 fn message_names_the_operation_that_cannot_be_explained() {
     let mut checkers = Checkers::new(Duration::from_secs(1), Duration::from_secs(8));
     let mut cluster = Cluster::new();

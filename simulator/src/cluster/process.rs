@@ -272,6 +272,9 @@ impl Simulation<'_, Cluster> {
     /// A write is in progress.
     fn after_begin(&mut self, number: usize, inputs: u64) {
         self.check_early_sends(number);
+        if self.is_followed(number) {
+            self.hosts[number].own.disk.inspect_batch(|batch| self.system.checkers.on_write(&batch.append));
+        }
         let sends = self.flush(number);
         let host = &self.hosts[number];
         let cost = host.own.disk.cost();

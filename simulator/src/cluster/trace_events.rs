@@ -47,6 +47,7 @@ impl<'s> Simulation<'s, Cluster> {
         Lines::new(&mut self.trace, self.now.get(), number).event(
             event,
             process.node(),
+            &self.system.checkers,
             &mut self.system.decided,
         );
     }

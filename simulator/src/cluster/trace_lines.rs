@@ -9,6 +9,7 @@ use blixard_node::time::Time;
 use super::trace_values;
 use crate::backends::disk::Contents;
 use crate::backends::hypervisor::Fact;
+use crate::checkers::Checkers;
 use crate::trace::words::word;
 use crate::trace::{Kind, Trace};
 
@@ -97,7 +98,7 @@ impl<'t, 's> Lines<'t, 's> {
     }
 
     /// An event of the node. `decided` is the newest entry whose content is in the trace.
-    pub(crate) fn event(&mut self, event: &Event, node: &Node, decided: &mut u64) {
+    pub(crate) fn event(&mut self, event: &Event, node: &Node, checkers: &Checkers, decided: &mut u64) {
         let mut told = |what, detail, other| self.log(Kind::Told, [what, detail, other]);
         match *event {
             Event::BecameLeader { term } => self.log(Kind::Leads, [term]),
@@ -106,7 +107,7 @@ impl<'t, 's> Lines<'t, 's> {
                 self.log(Kind::Applied, [revision.0, term, state_hash]);
                 if revision.0 > *decided {
                     *decided = revision.0;
-                    self.decision(node, revision.0);
+                    self.decision(node, revision.0, checkers.entry(node, revision.0, term));
                 }
             }
             Event::Restored { revision, state_hash } => self.log(Kind::Restored, [revision.0, state_hash]),
@@ -136,8 +137,8 @@ impl<'t, 's> Lines<'t, 's> {
         }
     }
 
-    fn decision(&mut self, node: &Node, index: u64) {
-        if let (Some(data), Some(state)) = (node.log_data(index), node.state()) {
+    fn decision(&mut self, node: &Node, index: u64, data: Option<&[u8]>) {
+        if let (Some(data), Some(state)) = (data, node.state()) {
             trace_values::decided(data, state, |[what, vm, node, epoch, first, second, request]| {
                 self.log(Kind::Decided, [index, what, vm, node, epoch, first, second, request]);
             });

@@ -342,7 +342,7 @@ impl<'s> Player<'s> {
         let mut lines = Lines::new(&mut self.trace, self.now.0, self.host);
         lines.log(Kind::Turned, [inputs, 0, count]);
         lines.view(&mut process.shown, node, clock);
-        effects.events.iter().for_each(|event| lines.event(event, node, &mut self.decided));
+        effects.events.iter().for_each(|event| lines.event(event, node, &self.checkers, &mut self.decided));
         effects.hypervisor.iter().for_each(|(op, request)| process.runs.ordered(*op, request, process.local));
         let at = self.replay.wall(self.now);
         let in_merged_time =

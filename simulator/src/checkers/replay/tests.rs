@@ -8,7 +8,7 @@ use blixard_node::config::Settings;
 use blixard_node::ids::{ClientId, ClusterId, Incarnation};
 use blixard_node::level::Level;
 use blixard_node::spec::{Labels, VmSpec};
-use blixard_node::stored::Membership;
+use blixard_node::stored::{EntryKind, LogEntry, Membership};
 
 use super::super::view::LogView;
 use super::*;
@@ -22,6 +22,8 @@ pub(in crate::checkers) struct Cluster {
     pub(in crate::checkers) replicas: Vec<NodeId>,
     /// The number of entries at the end of the log that are not applied.
     pub(in crate::checkers) not_applied: u64,
+    /// The log has lost the entries up to this index.
+    compacted: u64,
     pub(in crate::checkers) level: Level,
     pub(in crate::checkers) lease: bool,
 }
@@ -38,7 +40,7 @@ impl NodeView for Cluster {
             is_leader: self.id == NodeId(1),
             commit,
             applied,
-            first_index: 1,
+            first_index: self.compacted + 1,
             last_index,
         })
     }
@@ -46,7 +48,7 @@ impl NodeView for Cluster {
         self.log_data(index).map(|_| 1)
     }
     fn log_data(&self, index: u64) -> Option<&[u8]> {
-        self.log.get(index.checked_sub(1)? as usize).map(Vec::as_slice)
+        (index > self.compacted).then(|| self.log.get(index as usize - 1))?.map(Vec::as_slice)
     }
     fn state(&self) -> Option<&State> {
         Some(&self.state)
@@ -72,8 +74,17 @@ impl Cluster {
         let state = State::new(ClusterId(1), Settings::default(), Revision(0));
         let (id, replicas) = (NodeId(1), vec![NodeId(1)]);
         let (log, hashes, not_applied) = (Vec::new(), Vec::new(), 0);
-        let mut cluster =
-            Self { state, log, hashes, id, replicas, not_applied, level: Level::NEWEST, lease: false };
+        let mut cluster = Self {
+            state,
+            log,
+            hashes,
+            id,
+            replicas,
+            not_applied,
+            compacted: 0,
+            level: Level::NEWEST,
+            lease: false,
+        };
         let host = HostSpec {
             address: "here".into(),
             capacity: Resources { vcpus: 4, memory_mib: 1_000 },
@@ -90,6 +101,13 @@ impl Cluster {
         self.log.push(encode_command(&command).to_vec());
         self.state.apply(Revision(self.log.len() as u64), &command);
         self.hashes.push(self.state.hash());
+    }
+
+    /// Removes all entries from the log, and returns the last one.
+    pub(in crate::checkers) fn compact(&mut self) -> LogEntry {
+        self.compacted = self.log.len() as u64;
+        let data = self.log.last().expect("an entry").clone().into();
+        LogEntry { index: self.compacted, term: 1, kind: EntryKind::Command, data }
     }
 
     /// A new leader's first entry.
@@ -123,7 +141,12 @@ impl Cluster {
         let mut effect = Effect::default();
         let from = replay.revision().map_or(1, |revision| revision.0 + 1);
         for index in from..=self.log.len() as u64 {
-            effect = replay.applied(self, Revision(index), self.hashes[index as usize - 1])?;
+            effect = replay.applied(
+                self,
+                Revision(index),
+                self.log_data(index),
+                self.hashes[index as usize - 1],
+            )?;
         }
         Ok(effect)
     }
@@ -208,7 +231,7 @@ fn unseen_states_are_unknown() {
     cluster.create("a", 1);
     cluster.create("b", 2);
     let (newest, hash) = (cluster.state.revision, cluster.state.hash());
-    replay.applied(&cluster, newest, hash).expect("holds");
+    replay.applied(&cluster, newest, None, hash).expect("holds");
     assert!(!replay.knows(Revision(newest.0 - 1)));
     assert!(replay.knows(newest));
     assert_eq!(replay.unseen(), 1);
@@ -309,9 +332,9 @@ fn entry_is_applied_only_once() {
     cluster.feed(&mut replay).expect("holds");
     let (newest, hash) = (cluster.state.revision, cluster.state.hash());
     cluster.id = NodeId(2);
-    assert_eq!(replay.applied(&cluster, newest, hash), Ok(Effect::default()));
+    assert_eq!(replay.applied(&cluster, newest, None, hash), Ok(Effect::default()));
     assert_eq!(
-        replay.applied(&cluster, Revision(2), hash ^ 1),
+        replay.applied(&cluster, Revision(2), None, hash ^ 1),
         Ok(Effect::default()),
         "another checker compares the hashes"
     );

@@ -26,6 +26,8 @@ const STEP_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Duties {
     next_look: Time,
     skipped_looks: u64,
+    /// The time before a loss at the last look, and the number of looks in a row with that time.
+    wait: (u64, u64),
     steps: Overdue,
     losses: Overdue,
     /// The hosts whose heartbeats have arrived since the last look.
@@ -72,6 +74,9 @@ impl Duties {
         let wait = (settings.lease_ttl.0 + settings.kill_grace.0).max(settings.earlier_lease.0);
         // The leader allows for the drift, and its own clock may be the slow one.
         let wait = wait + wait / 1_000_000 * 3 * u64::from(settings.clock_drift_ppm);
+        self.wait = (wait, if self.wait.0 == wait { self.wait.1 + 1 } else { 1 });
+        // The end of earlier leases shortens the wait. A loss that is due only since then needs its time too.
+        let had_time = self.wait.1 * LOOK_EVERY.0 > STEP_MAX.0;
         self.reachable.insert(leader);
         let silent = losses(leader, state, &std::mem::take(&mut self.reachable));
         // The leader goes on granting leases for the length of one, and the first may be late.
@@ -85,7 +90,7 @@ impl Duties {
         for (overdue, missing, wait) in all {
             overdue.look(now, &missing);
             let is_late = |missing: &&Missing| overdue.of(missing).1 * LOOK_EVERY.0 > wait + STEP_MAX.0;
-            if let Some(late) = missing.iter().find(is_late) {
+            if let Some(late) = missing.iter().find(is_late).filter(|_| had_time || wait == 0) {
                 return Err(late.finding("duties", overdue.of(late).0));
             }
         }

@@ -26,7 +26,7 @@ const STEP_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Duties {
     next_look: Time,
     skipped_looks: u64,
-    /// The time before a loss at the last look, and the number of looks in a row with that time.
+    /// How long the leader waits before it marks a host lost, and for how many looks that has not changed.
     wait: (u64, u64),
     steps: Overdue,
     losses: Overdue,
@@ -75,7 +75,7 @@ impl Duties {
         // The leader allows for the drift, and its own clock may be the slow one.
         let wait = wait + wait / 1_000_000 * 3 * u64::from(settings.clock_drift_ppm);
         self.wait = (wait, if self.wait.0 == wait { self.wait.1 + 1 } else { 1 });
-        // The end of earlier leases shortens the wait. A loss that is due only since then needs its time too.
+        // A shorter wait can make a loss due at once. The leader still gets `STEP_MAX` to propose it.
         let had_time = self.wait.1 * LOOK_EVERY.0 > STEP_MAX.0;
         self.reachable.insert(leader);
         let silent = losses(leader, state, &std::mem::take(&mut self.reachable));

@@ -254,7 +254,7 @@ impl Checkers {
         self.written.add(entries, self.replay.revision().unwrap_or_default());
     }
 
-    /// The content of an entry that `node` has applied in this turn, even if it has compacted its log since.
+    /// The content of an entry that `node` was the first to apply, in this turn. It may be compacted already.
     pub(crate) fn entry<'a>(&'a self, node: &'a impl NodeView, index: u64, term: u64) -> Option<&'a [u8]> {
         self.written.content(node, index, term)
     }

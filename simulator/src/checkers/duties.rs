@@ -26,7 +26,7 @@ const STEP_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Duties {
     next_look: Time,
     skipped_looks: u64,
-    /// How long the leader waits before it marks a host lost, and for how many looks that has not changed.
+    /// How long the leader waits before it marks a host lost, and the number of looks since that got shorter.
     wait: (u64, u64),
     steps: Overdue,
     losses: Overdue,
@@ -74,7 +74,7 @@ impl Duties {
         let wait = (settings.lease_ttl.0 + settings.kill_grace.0).max(settings.earlier_lease.0);
         // The leader allows for the drift, and its own clock may be the slow one.
         let wait = wait + wait / 1_000_000 * 3 * u64::from(settings.clock_drift_ppm);
-        self.wait = (wait, if self.wait.0 == wait { self.wait.1 + 1 } else { 1 });
+        self.wait = (wait, if wait < self.wait.0 { 1 } else { self.wait.1 + 1 });
         // A shorter wait can make a loss due at once. The leader still gets `STEP_MAX` to propose it.
         let had_time = self.wait.1 * LOOK_EVERY.0 > STEP_MAX.0;
         self.reachable.insert(leader);
@@ -134,4 +134,44 @@ pub(super) fn steps(leader: NodeId, state: &State, members: &Membership) -> Vec<
         }
     }
     missing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::NodeView;
+    use super::super::replay::tests::Cluster;
+    use super::*;
+
+    /// The time in ms at which a leader is blamed that never marks the silent host 2 lost. Leases take 3 s.
+    /// `earlier_lease` gives the length in seconds of earlier leases at each time.
+    fn blamed_at(earlier_lease: impl Fn(u64) -> u64) -> Option<u64> {
+        let cluster = Cluster::new();
+        let mut state = cluster.state.clone();
+        state.hosts.insert(NodeId(2), cluster.state.hosts[&NodeId(1)].clone());
+        state.settings.lease_ttl = Duration::from_secs(3);
+        (state.settings.kill_grace, state.settings.clock_drift_ppm) = (Duration::ZERO, 0);
+        let mut duties = Duties::default();
+        (0..60_000).step_by(250).find(|&ms| {
+            state.settings.earlier_lease = Duration::from_secs(earlier_lease(ms));
+            let result = duties.idle(Time(ms * 1_000_000), NodeId(1), &state, cluster.membership());
+            result.inspect_err(|late| assert!(late.message.contains("mark host 2 lost"))).is_err()
+        })
+    }
+
+    #[test]
+    fn loss_is_overdue_two_seconds_after_the_longest_lease() {
+        assert_eq!(blamed_at(|_| 0), Some(5_000));
+        assert_eq!(blamed_at(|_| 10), Some(12_000));
+    }
+
+    #[test]
+    fn loss_that_a_shorter_wait_makes_due_is_overdue_two_seconds_later() {
+        assert_eq!(blamed_at(|ms| if ms < 8_000 { 10 } else { 0 }), Some(10_000));
+    }
+
+    #[test]
+    fn other_changes_of_the_wait_give_no_extra_time() {
+        assert_eq!(blamed_at(|ms| if ms < 1_000 { 10 } else { 0 }), Some(5_000));
+        assert_eq!(blamed_at(|ms| if ms < 4_750 { 0 } else { 4 }), Some(6_000));
+    }
 }

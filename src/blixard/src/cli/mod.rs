@@ -282,10 +282,12 @@ async fn client(args: &args::ClientArgs, output: Output) -> Result<Client, CliEr
         [] => client::default_servers().await?,
         given => given.to_vec(),
     };
-    Ok(match args.timeout {
+    let mut client = match args.timeout {
         Some(timeout) => Client::new(&servers, timeout, output),
         None => Client::patient(&servers, output),
-    })
+    };
+    client.takes_new_daemons = args.servers.is_empty();
+    Ok(client)
 }
 
 /// Runs a client command, and prints its error.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
 
-use super::greet;
+use super::{Client, greet};
 use crate::cli::accounts;
 use crate::cli::error::CliError;
 use crate::net::local_socket;
@@ -57,6 +57,24 @@ pub(in crate::cli) async fn of_one_cluster(servers: Vec<String>) -> Result<Vec<S
                 clusters.into_iter().map(|(cluster, members)| (format!("{cluster:016x}"), members));
             Err(several(clusters))
         }
+    }
+}
+
+impl Client {
+    /// Replaces the servers if a daemon has started on this machine since they were chosen. Returns whether it did.
+    ///
+    /// A command that has reached a member keeps its servers, so it never talks to two clusters.
+    pub(super) async fn use_new_daemons(&mut self) -> Result<bool, CliError> {
+        if !self.takes_new_daemons || self.reached {
+            return Ok(false);
+        }
+        let daemons = local_socket::addresses();
+        if daemons.iter().all(|daemon| self.servers.contains(daemon)) {
+            return Ok(false);
+        }
+        self.servers = of_one_cluster(daemons).await?;
+        (self.given, self.current) = (self.servers.len(), 0);
+        Ok(true)
     }
 }
 

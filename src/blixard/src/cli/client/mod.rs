@@ -66,6 +66,8 @@ pub(super) struct Client {
     known: KnownMembers,
     /// Whether any member has accepted a connection yet.
     reached: bool,
+    /// Whether daemons that start on this machine may replace the servers, because the user has named none.
+    pub(super) takes_new_daemons: bool,
     /// The value of `--timeout`, or a year if that is longer: it must be possible to add it to a
     /// clock.
     time: Duration,
@@ -134,6 +136,7 @@ impl Client {
             member: None,
             known: KnownMembers::load(),
             reached: false,
+            takes_new_daemons: false,
             time,
             is_patient: false,
             began: now,
@@ -378,6 +381,9 @@ impl Client {
             if all_tried {
                 sleep(pause.min(self.time_left())).await;
                 pause = (pause * 2).min(PAUSE_MAX);
+                if self.use_new_daemons().await? {
+                    tried = 0;
+                }
             }
         }
     }

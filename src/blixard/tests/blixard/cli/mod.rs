@@ -2,6 +2,7 @@
 
 mod fake_cluster;
 mod files;
+mod local_daemons;
 mod members;
 mod selections;
 mod servers;

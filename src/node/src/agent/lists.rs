@@ -30,9 +30,12 @@ impl Agent {
         for view in views {
             by_vm.entry(view.run.vm).or_default().push(view);
         }
-        // Ends come first. After an order to resume, this list would no longer count for the VM.
-        for vm in self.covered_by(request).into_iter().filter(|vm| !by_vm.contains_key(vm)) {
-            self.is_not_listed(vm, ctx);
+        // Ends and freezes come first. After an order to resume, this list would no longer count for the VM.
+        for vm in self.covered_by(request) {
+            match by_vm.get(&vm) {
+                Some(views) => self.note_freeze(vm, views),
+                None => self.is_not_listed(vm, ctx),
+            }
         }
         if self.listed {
             self.resume_if_there_is_room(ctx);
@@ -59,6 +62,7 @@ impl Agent {
             local.unconfirmed = Some(run);
             self.vms.insert(vm, local);
             self.await_if_starting(&views[0], now);
+            self.note_freeze(vm, &views);
             self.note_pause(vm, &views);
         }
         if self.vms.values().any(|local| self.depends_on_lists(local)) {
@@ -74,6 +78,13 @@ impl Agent {
     fn covered_by(&self, request: OpId) -> Vec<VmId> {
         let is_covered = |local: &LocalVm| local.newest_op < request;
         self.vms.iter().filter(|(_, local)| is_covered(local)).map(|(vm, _)| *vm).collect()
+    }
+
+    fn note_freeze(&mut self, vm: VmId, views: &[RunView]) {
+        let is_frozen = views.iter().any(|view| view.state == RunState::Frozen);
+        if let Some(local) = self.vms.get_mut(&vm).filter(|_| is_frozen) {
+            local.was_frozen = true;
+        }
     }
 
     /// Updates a VM that the hypervisor has listed, unless the agent's state agrees with the list

@@ -387,7 +387,6 @@ impl Agent {
 
     fn stopped(&mut self, id: OpId, run: Run, result: Result<Done, HypervisorError>, ctx: &mut Context<'_>) {
         let now = ctx.now.boot;
-        let knows_assignments = self.assignments == Assignments::Current;
         let Some(local) = self.waiting(run.vm, VmState::Stopping(run, id)) else { return };
         match result {
             Ok(_) => {
@@ -397,13 +396,9 @@ impl Agent {
             Err(HypervisorError::Unsupported { .. }) => {
                 ctx.hit(Probe::StopUnsupported);
                 local.no_graceful_stop = Some(run);
-                if local.must_run() || !knows_assignments {
-                    // No kill may follow, and the guest may not be ready.
-                    local.set_state(VmState::Unknown(run), now);
-                    self.list_at = now;
-                } else {
-                    local.set_state(VmState::Running(run), now);
-                }
+                // A new assignment can cancel the kill, and only a list can tell whether the guest is ready.
+                local.set_state(VmState::Unknown(run), now);
+                self.list_at = now;
             }
             Err(_) => {
                 local.set_state(VmState::Unknown(run), now);

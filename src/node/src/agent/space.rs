@@ -148,6 +148,10 @@ impl Agent {
             if !self.vms[&vm].may_execute() {
                 continue;
             }
+            // So is a frozen VM whose policy for isolation is stop.
+            if self.vms[&vm].must_restart() {
+                continue;
+            }
             if self.is_past_deadline(&self.vms[&vm], ctx.now.boot) {
                 continue;
             }
@@ -183,7 +187,6 @@ impl Agent {
         let Some(local) = self.vms.get_mut(&vm) else { return };
         if views.iter().any(|view| view.state == RunState::Frozen) {
             // It may be paused as well.
-            local.was_frozen = true;
             return;
         }
         if local.live_move.is_some() {

@@ -1,7 +1,8 @@
 //! How a host stops, kills and purges VMs.
 
 use crate::agent_fixture::{
-    AT_ONCE, TestAgent, at_generation, prepared, run, running, to_run, to_run_with_policy, to_stop, uncertain,
+    AT_ONCE, CLUSTER, TestAgent, at_generation, message_from, prepared, run, running, to_run,
+    to_run_with_policy, to_stop, uncertain,
 };
 use crate::prelude::*;
 
@@ -330,4 +331,19 @@ fn refused_stop_does_not_make_a_guest_ready() {
     agent.assign(vec![at_generation(3, to_run(1, 1))]);
     agent.complete(Err(HypervisorError::Unsupported { what: "ask".into() }));
     agent.run(secs(2)).expect_phase(Phase::Starting);
+}
+
+#[test]
+fn start_in_the_turn_of_a_refused_stop_does_not_make_a_guest_ready() {
+    let mut agent = TestAgent::starting();
+    agent.set_running([RunView { state: RunState::Starting, ..running(1, 1) }]);
+    agent.assign(vec![to_stop(1, 1)]).expect_requests(["stop 1/1"]);
+    // The new assignment comes with the answer to the next heartbeat, just after the refusal.
+    let leader = agent.leader.take();
+    agent.assign(vec![at_generation(3, to_run(1, 1))]).leader = leader;
+    let ack = Body::HeartbeatAck(Box::new(agent.ack(&agent.last_heartbeat())));
+    let result = Err(HypervisorError::Unsupported { what: "ask".into() });
+    agent.turn_of(vec![Input::HypervisorDone { op: agent.last_op(), result }, message_from(CLUSTER, 1, ack)]);
+    agent.run(secs(2)).expect_phase(Phase::Starting).expect_requests([]);
+    agent.run(secs(60)).expect_requests(["kill 1/1"]);
 }

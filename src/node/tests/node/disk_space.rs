@@ -1,6 +1,7 @@
 //! VMs that fill the disk of their host, and hosts that are low on disk space.
 
 use blixard_node::space::{Disks, Space};
+use blixard_node::spec::Isolation;
 
 use crate::agent_fixture::{CLUSTER, TTL, TestAgent, message_from, run, running, to_run};
 use crate::leader_fixture::Setup;
@@ -231,4 +232,15 @@ fn paused_vm_that_a_list_lacks_has_ended_and_does_not_continue() {
         .run(millis(500))
         .expect_phase(Phase::Paused);
     agent.set_running([]).run(SECOND).expect_requests([]).expect_phase(Phase::Failed);
+}
+
+#[test]
+fn paused_vm_with_the_policy_stop_does_not_continue_after_a_freeze() {
+    let restarts = Arc::new(VmSpec { on_isolation: Some(Isolation::Stop), ..spec() });
+    let mut agent = TestAgent::open();
+    agent.complete_last_list(vec![paused(1)]).leader = Some(NodeId(1));
+    agent.assign(vec![Assignment { spec: Some(restarts), ..to_run(1, 1) }]);
+    agent.run(SECOND).expect_phase(Phase::Paused);
+    agent.complete_last_list(vec![RunView { state: RunState::Frozen, ..paused(1) }]);
+    agent.expect_requests(["kill 1/1"]);
 }

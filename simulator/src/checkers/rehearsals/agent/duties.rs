@@ -24,8 +24,10 @@ pub(super) type Duty = (&'static str, Time, Duration);
 impl Play<'_> {
     pub(super) fn check_deadlines(&self) -> Verdict {
         let now = self.now();
+        // A host makes one decision for a VM in each turn. After a burst, the next turn may be its next heartbeat.
+        let next_turn = secs(u64::from(self.burst_every.is_some()));
         for ((verdict, due, takes), since) in self.vms.iter().filter_map(|vm| vm.known.duty) {
-            rules(&[(now > due.max(since) + takes, verdict)])?;
+            rules(&[(now > due.max(since) + takes + next_turn, verdict)])?;
         }
         let every = if self.host.listed.is_some() && !self.host.must_watch { LIST_EVERY } else { secs(1) };
         rules(&[(now > self.host.list_time + every + AT_ONCE, "does not ask its hypervisor for a list")])

@@ -207,7 +207,8 @@ impl Play<'_> {
             volumes: Some(self.recorded.hash()),
             wake: None,
         };
-        self.turn(message(from, Body::HeartbeatAck(Box::new(ack))))
+        self.give(message(from, Body::HeartbeatAck(Box::new(ack))));
+        Ok(())
     }
 
     /// Sometimes leaves out a spec that the host cannot have. Returns whether it did.
@@ -217,7 +218,9 @@ impl Play<'_> {
             !told.any(|told| key(told) == key(plan))
                 && !beat.collected.iter().flatten().any(|it| *it == key(plan))
         };
-        let is_its_turn = beat.nonce.sequence.wrapping_add(self.revision).is_multiple_of(5);
+        // In bursts, the next heartbeat may be older than the part.
+        let is_its_turn =
+            self.burst_every.is_none() && beat.nonce.sequence.wrapping_add(self.revision).is_multiple_of(5);
         let Some(missing) = assignments.iter_mut().find(is_new).filter(|_| is_its_turn) else { return false };
         missing.spec = None;
         self.host.part = assignments.iter().filter(|sent| sent.spec.is_some()).map(key).collect();

@@ -4,6 +4,7 @@
 //! agree with both, and each duty has a deadline.
 
 mod backend;
+mod bursts;
 mod disks;
 mod duties;
 mod known;
@@ -11,7 +12,7 @@ mod leader;
 mod orders;
 mod vm;
 
-use blixard_node::hypervisor::{Done, HypervisorError, Run, VmEvent};
+use blixard_node::hypervisor::{Done, HypervisorError, HypervisorRequest as Order, Run, RunState, VmEvent};
 use blixard_node::ids::{Generation, NodeId, OpId};
 use blixard_node::input::Input;
 use blixard_node::message::Heartbeat;
@@ -21,7 +22,7 @@ use blixard_node::time::{Duration, Time};
 
 use super::{Stage, Story, Verdict, choose, heartbeat};
 use disks::Room;
-use known::{Known, Work};
+use known::{Fact, Known, Work};
 use vm::Vm;
 
 const STEPS: usize = 32;
@@ -45,6 +46,12 @@ struct Play<'a> {
     rng: &'a mut Rng,
     stage: Stage,
     events: Vec<(Time, Event)>,
+    /// Answers and events arrive only at multiples of this time, in one turn.
+    burst_every: Option<Duration>,
+    /// The inputs of the next turn.
+    inputs: Vec<Input>,
+    /// The runs that a list among these inputs may let continue, before the host sees the later inputs.
+    resumable: Vec<Run>,
     vms: Vec<Vm>,
     host: Host,
     /// So many of 16 operations go wrong.
@@ -85,6 +92,9 @@ pub(super) fn rehearse(rng: &mut Rng, story: &mut Story) -> Verdict {
     let mut play = Play {
         stage: Stage::worker(rng.u64(), Time(0)),
         events: vec![(Time(0), Event::Round)],
+        burst_every: None,
+        inputs: Vec::new(),
+        resumable: Vec::new(),
         vms: (0..rng.between(1, 3)).map(|at| Vm::new(leader::plan(at, rng), rng)).collect(),
         host: Host::default(),
         faults: any(rng, [0, 1, 2, 5]),
@@ -99,8 +109,10 @@ pub(super) fn rehearse(rng: &mut Rng, story: &mut Story) -> Verdict {
         rng,
     };
     play.steps(STEPS, &kinds, &PAUSES_MS, story)?;
-    // With a copy of the generator, this part does not change the later rehearsals of a seed.
-    Play { rng: &mut play.rng.clone(), ..play }.restart_without_lists(&kinds, story)
+    // With a copy of the generator, these parts do not change the later rehearsals of a seed.
+    let mut play = Play { rng: &mut play.rng.clone(), ..play };
+    play.restart_without_lists(&kinds, story)?;
+    play.bursts(&kinds, story)
 }
 
 fn any<T: Copy, const N: usize>(rng: &mut Rng, items: [T; N]) -> T {
@@ -204,9 +216,11 @@ impl Play<'_> {
     /// Only the node's own timers and the scripted events cause turns.
     fn run_until(&mut self, until: Time) -> Verdict {
         loop {
-            let wake = self.stage.node.deadline().map(|at| (at.max(self.now()), None));
-            let next = self.events.iter().enumerate().map(|(index, (at, _))| (*at, Some(index)));
-            let Some((at, index)) = next.chain(wake).min().filter(|(at, _)| *at < until) else {
+            let wake = self.stage.node.deadline().map(|at| (at.max(self.now()), Time(0), None));
+            let events = self.events.iter().enumerate();
+            let next = events.map(|(index, (at, event))| (self.arrival(*at, event), *at, Some(index)));
+            let next = next.chain(wake).min().filter(|(at, ..)| *at < until);
+            let Some((at, _, index)) = next else {
                 self.stage.now.boot = until;
                 return Ok(());
             };
@@ -214,30 +228,49 @@ impl Play<'_> {
             self.check_deadlines()?;
             match index.map(|index| self.events.remove(index).1) {
                 None => self.turn(Input::Wake)?,
-                Some(Event::Input(input)) => self.turn(input)?,
+                Some(Event::Input(input)) => self.give(input),
                 Some(Event::Heartbeat(to, beat)) => self.serve(to, &beat)?,
                 Some(Event::Finish(at, op)) => self.finish(at, op),
                 Some(Event::Round) => self.round()?,
             }
-            self.note_duties();
+            if !self.burst_continues() {
+                self.finish_turn()?;
+                self.note_duties();
+            }
         }
     }
 
     fn turn(&mut self, input: Input) -> Verdict {
+        self.give(input);
+        self.finish_turn()
+    }
+
+    fn give(&mut self, input: Input) {
         let now = self.now();
         if self.host.lease.take_if(|end| *end <= now).is_some() {
             self.vms.iter_mut().for_each(Vm::lose_lease);
         }
         self.learn(&input);
-        let is_measurement = matches!(input, Input::DisksMeasured(_));
-        let out = self.stage.turn(Duration::ZERO, vec![input]);
+        self.inputs.push(input);
+    }
+
+    fn finish_turn(&mut self) -> Verdict {
+        let (now, inputs) = (self.now(), std::mem::take(&mut self.inputs));
+        let Some(last) = inputs.last() else { return Ok(()) };
+        let is_measurement = matches!(last, Input::DisksMeasured(_));
+        let is_burst = inputs.len() > 1;
+        let out = self.stage.turn(Duration::ZERO, inputs);
         if is_measurement {
             self.judge_pauses(&out.hypervisor)?;
         }
         for (op, order) in &out.hypervisor {
-            self.judge(*op, order, is_measurement)?;
+            // An extension follows its answer at once, so it may be older than other inputs of a burst.
+            if !(is_burst && matches!(order, Order::Extend { .. })) {
+                self.judge(*op, order, is_measurement)?;
+            }
             self.execute(*op, order);
         }
+        self.resumable.clear();
         if let Some((to, beat)) = heartbeat(&out) {
             self.judge_heartbeat(beat)?;
             self.after(Duration::from_millis(1), Event::Heartbeat(to, beat.clone()));
@@ -254,12 +287,13 @@ impl Play<'_> {
                 for vm in &mut self.vms {
                     vm.listed(*op, views.iter().find(|view| view.run.vm == vm.plan.run.vm), now);
                 }
+                self.resumable.extend(self.runs_that_may_resume());
                 let may_freeze = !self.host.was_served && !views.is_empty();
                 let is_needed = may_freeze || self.vms.iter().any(|vm| vm.booting().is_some());
                 self.host.must_watch = is_needed && self.host.asked == Some(*op);
             }
             Input::HypervisorDone { op, result } => {
-                self.vms.iter_mut().for_each(|vm| vm.known.answered(*op, result, now));
+                self.vms.iter_mut().for_each(|vm| vm.answered(*op, result, now));
             }
             Input::HypervisorEvent { run, event: VmEvent::Exited { exit, .. } } => {
                 let vm = &mut self.vms[run.vm.0 as usize - 1];
@@ -268,7 +302,12 @@ impl Play<'_> {
                 }
             }
             Input::HealthChecked { run, result } => {
-                self.vms[run.vm.0 as usize - 1].checked(result.is_ok(), now);
+                let vm = &mut self.vms[run.vm.0 as usize - 1];
+                vm.checked(result.is_ok(), now);
+                // In a burst, the host may not know of an exit yet, or may just have resumed the guest.
+                if vm.known.awaits_exit.is_some() || vm.is(RunState::Paused) && self.resumable.contains(run) {
+                    vm.known.sick = Fact::Maybe;
+                }
             }
             _ => {}
         }

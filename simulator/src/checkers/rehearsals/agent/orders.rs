@@ -99,7 +99,10 @@ impl Play<'_> {
                 !known.is_alone() || !is_measurement && wanted.is_none_or(|told| !told.paused),
                 "pauses a VM without a reason",
             )]),
-            _ => rules(&[(!self.may_resume(vm, run), "lets a VM execute that must stay paused")]),
+            _ => rules(&[(
+                !self.may_resume(vm, run) && !self.resumable.contains(&run),
+                "lets a VM execute that must stay paused",
+            )]),
         }?;
         self.vms[at].note_order(op, order, now);
         Ok(())
@@ -116,6 +119,12 @@ impl Play<'_> {
                 "lets a VM continue against its policy for isolation",
             ),
         ])
+    }
+
+    pub(super) fn runs_that_may_resume(&self) -> Vec<Run> {
+        let run =
+            |vm: &Vm| vm.known.told.as_ref().map(|told| told.run).filter(|run| self.may_resume(vm, *run));
+        self.vms.iter().filter_map(run).collect()
     }
 
     fn may_resume(&self, vm: &Vm, run: Run) -> bool {

@@ -7,6 +7,7 @@ use blixard_node::rng::Rng;
 use blixard_node::spec::Isolation;
 use blixard_node::time::Time;
 
+use super::Answer;
 use super::backend::Guest;
 use super::known::{Fact, Known, Pending, REPEAT, Work};
 use super::leader::spec;
@@ -115,6 +116,14 @@ impl Vm {
         known.runs_on = fact == Fact::Yes && known.assigned().is_some_and(|told| told.pinned);
         (known.has_lease, known.failing_since, known.froze) = (false, None, known.froze.max(fact));
         known.abandon();
+    }
+
+    pub(super) fn answered(&mut self, op: OpId, result: &Answer, now: Time) {
+        self.known.answered(op, result, now);
+        // In a burst, the start of an earlier run can complete after the next run was assigned.
+        if self.known.told.as_ref().is_some_and(|told| self.starts.last() != Some(&told.run)) {
+            self.known.starts = 0;
+        }
     }
 
     pub(super) fn exited(&mut self, run: Run, exit: Exit, now: Time) {

@@ -26,9 +26,9 @@ struct Replica {
     advanced_at: Option<Time>,
     /// Since when it has been available, but of no use as a voter.
     unready_since: Option<Time>,
-    is_stuck: bool,
     /// How long it was in that state before it was last lost. A loss only pauses the wait.
     unready_before: Duration,
+    is_stuck: bool,
 }
 
 checkpointed! {
@@ -69,7 +69,7 @@ impl Replicas {
                 ctx.event(Event::ReplicaStuck { node: member.node, waited: CATCH_UP_MAX });
             }
             let (matched, is_stuck) = (progress.matched, member.stuck);
-            let new = Replica { matched, advanced_at, unready_since, is_stuck, unready_before };
+            let new = Replica { matched, advanced_at, unready_since, unready_before, is_stuck };
             self.all.insert(member.node, new);
         }
     }

@@ -467,3 +467,24 @@ fn last_chunk_is_acknowledged_again_after_its_snapshot_was_restored() {
         cluster.sent.take().unwrap().iter().any(|(_, to, message)| (*to, &message.body) == (leader, &ack))
     );
 }
+
+/// The others accept such a term, and elect a leader in a later one.
+#[test]
+fn member_that_has_missed_a_term_with_a_flipped_bit_catches_up() {
+    for bit in 30..36 {
+        let (mut cluster, leader, [faulty, absent]) = Cluster::three();
+        cluster.crash(absent);
+        let term = cluster.node(leader).consensus().term | 1 << bit;
+        deliver(
+            &mut cluster,
+            faulty,
+            leader,
+            eraftpb::Message { term, ..raft(MessageType::MsgAppendResponse) },
+        );
+        cluster.run(secs(10));
+        cluster.write(create("later", spec())).unwrap();
+        cluster.open(absent);
+        cluster.run(secs(10));
+        assert!(cluster.state(absent).vms.contains_key(&name("later")), "bit {bit}");
+    }
+}

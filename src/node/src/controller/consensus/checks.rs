@@ -33,7 +33,10 @@ use crate::stored::{HardState, NUMBER_MAX, Stored};
 
 /// The largest difference between the term of a message and that of its receiver. Without it, one
 /// message could use up all terms. A node without a term accepts any.
-const TERMS_AHEAD_MAX: u64 = 1 << 32;
+///
+/// It is far from any power of two. If a flipped bit took the cluster just to this limit, the next
+/// election would be beyond it for each member that has missed that message.
+const TERMS_AHEAD_MAX: u64 = 6_000_000_000;
 /// The longest context: "CampaignTransfer". Votes have one of 8 bytes.
 const CONTEXT_LEN_MAX: usize = 16;
 

@@ -488,3 +488,27 @@ fn member_that_has_missed_a_term_with_a_flipped_bit_catches_up() {
         assert!(cluster.state(absent).vms.contains_key(&name("later")), "bit {bit}");
     }
 }
+
+/// A documented limit: the largest accepted jump locks out a member that has missed it.
+#[test]
+fn member_that_is_too_many_terms_behind_can_be_replaced() {
+    let (mut cluster, leader, [faulty, absent]) = Cluster::three();
+    cluster.crash(absent);
+    let term = cluster.node(leader).consensus().term + 6_000_000_000;
+    deliver(&mut cluster, faulty, leader, eraftpb::Message { term, ..raft(MessageType::MsgAppendResponse) });
+    cluster.run(secs(10));
+    cluster.write(create("later", spec())).unwrap();
+    cluster.open(absent);
+    cluster.run(secs(10));
+    expect_complaint(&cluster, cluster.leader().unwrap(), "the term is too far ahead");
+    assert!(!cluster.state(absent).vms.contains_key(&name("later")));
+
+    cluster.write(remove_host(absent)).unwrap();
+    cluster.crash(absent);
+    cluster.add(4);
+    cluster.run(secs(90));
+    assert_eq!(cluster.node(4).membership().voters.len(), 3);
+    assert!(cluster.node(4).membership().voters.contains(&NodeId(4)));
+    assert!(cluster.state(4).vms.contains_key(&name("later")));
+    assert!(!cluster.state(4).hosts.contains_key(&NodeId(absent)));
+}

@@ -76,6 +76,14 @@ pub(crate) struct Requester {
     pub(crate) reply_to: ReplyTo,
 }
 
+impl Requester {
+    /// Whether the caller has its rights from another host than `me`, or that host has named the caller.
+    pub(crate) fn relies_on_other_host(self, me: NodeId) -> bool {
+        matches!(self.reply_to, ReplyTo::Member { .. })
+            || matches!(self.caller, Some(Caller::User { node, .. }) if node != me)
+    }
+}
+
 /// Where the answer to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyTo {

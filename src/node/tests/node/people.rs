@@ -4,7 +4,7 @@ use blixard_node::access::{Person, PersonName, UserRole};
 use blixard_node::state::{Author, ChangeKind, People};
 
 use crate::cluster::Cluster;
-use crate::leader_fixture::{Setup, TestLeader};
+use crate::leader_fixture::{Setup, TestLeader, message_from};
 use crate::prelude::*;
 use crate::state_fixture::{TestState, generation_of, host};
 
@@ -244,6 +244,30 @@ fn removed_host_is_no_admin_through_any_member() {
     }
     let backup = Request::Backup { from: Revision(0) };
     assert_eq!(ask(&mut cluster, follower, removed, backup), Err(RequestError::UnknownCaller));
+}
+
+/// The earlier leader has removed host 3. The new one has that entry, but does not know that it is committed.
+#[test]
+fn removed_host_is_no_admin_at_a_new_leader() {
+    for is_forwarded in [true, false] {
+        let removed = NodeId(3);
+        let log = vec![Action::DropHost { node: removed }];
+        let mut setup = Setup { ack_max: 0, log, ..Setup::new(&[1, 2], 3) };
+        setup.host(3).leaving = true;
+        let mut leader = setup.elect();
+        let id = RequestId { client: ClientId(1), sequence: 1, born: Revision(0) };
+        let request = Box::new(Request::Write { id, write: grant("mallory", UserRole::Admin, LOGIN) });
+        leader.turn(match is_forwarded {
+            // The host can name any caller.
+            true => {
+                message_from(3, Body::Forward { ticket: 1, caller: Some(Caller::root(NodeId(1))), request })
+            }
+            false => Input::Request { ticket: Ticket(1), caller: Caller::root(removed), request },
+        });
+        leader.resume_commits();
+        assert!(leader.state().removed.contains(&removed));
+        assert_eq!(leader.state().people.with_key(LOGIN), None, "forwarded: {is_forwarded}");
+    }
 }
 
 #[test]

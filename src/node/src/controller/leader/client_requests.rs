@@ -24,6 +24,10 @@ const TRIES_MAX: u32 = 5;
 
 impl Leader<'_> {
     pub(crate) fn request(&mut self, requester: Requester, request: Request, ctx: &mut Context<'_>) {
+        if !self.is_up_to_date() && requester.relies_on_other_host(ctx.id()) {
+            // An earlier leader may have removed that host.
+            return ctx.answer(requester, Err(RequestError::NoLeader));
+        }
         let max = ctx.me.config.limits.requests_max;
         if self.leader_state.proposals.len() + self.leader_state.reads.len() >= max {
             let what = "the leader's queue of requests".into();

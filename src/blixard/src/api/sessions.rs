@@ -4,6 +4,7 @@
 //! change takes effect once.
 
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use blixard_node::access::Caller;
 use blixard_node::error::RequestError;
@@ -15,6 +16,9 @@ use super::Api;
 
 /// How often a request with an unknown outcome is repeated.
 const RETRIES_MAX: usize = 3;
+/// The wait for a new leader before such a repetition: its steps, and the length of each.
+const PAUSES_MAX: usize = 10;
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Idle sessions. A session has one request at a time, so its numbers arrive in order.
 pub(super) struct Pool(Mutex<Inner>);
@@ -79,13 +83,24 @@ impl Pool {
             if !matches!(reply, Err(RequestError::Unknown { .. })) {
                 break;
             }
-            reply = after_retry(reply, api.send(request.clone()).await);
+            reply = after_retry(reply, repeat(api, &request).await);
         }
         if !matches!(reply, Err(RequestError::SessionExpired { .. } | RequestError::Unknown { .. })) {
             self.with(|inner| inner.idle.push(session));
         }
         reply
     }
+}
+
+/// Sends a request again. A new leader accepts none from other hosts before it has applied its first entry.
+async fn repeat(api: &Api, request: &Request) -> Reply {
+    for _ in 0..PAUSES_MAX {
+        match api.send(request.clone()).await {
+            Err(RequestError::NoLeader) => tokio::time::sleep(PAUSE).await,
+            reply => return reply,
+        }
+    }
+    Err(RequestError::NoLeader)
 }
 
 /// A refusal of the retry does not show that the earlier attempt had no effect.

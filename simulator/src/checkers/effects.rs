@@ -15,7 +15,7 @@ use blixard_node::spec::{Phase, Wanted};
 use blixard_node::state::sessions::Answer;
 use blixard_node::state::{State, Vm};
 
-use super::model::{home, host_of, hosts_of, is_lost, is_pinned, keepers, should_run, writes};
+use super::model::{home, host_of, hosts_of, is_lost, is_pinned, keepers, last_start, should_run, writes};
 use super::rollouts::first;
 use super::{Finding, transitions};
 use crate::workload::write_of;
@@ -95,12 +95,9 @@ impl Entry<'_> {
         let gives_up = old.receiver.is_some() && new.receiver.is_none() && new.assigned != old.receiver;
         let must_leave = matches!(write, Some(Write::ChooseVolumes { node, .. })
             if old.volumes_on != Some(*node) && host_of(new).is_some_and(|host| host != *node));
-        let adjusts = matches!(write, Some(Write::ApplyVm { .. } | Write::PauseVm { .. }))
+        let adjusts = (matches!(write, Some(Write::ApplyVm { .. } | Write::PauseVm { .. }))
+            || must_move && state.level >= Level(7))
             && new.generation != old.generation;
-        let since = old
-            .adjusted
-            .filter(|(_, last)| *last == old.generation)
-            .map_or(old.generation, |(first, _)| first);
         let has_exited =
             old.phase == Phase::Exited && old.observed_generation == old.generation && old.moves_to.is_none();
         let is_bound = old.volumes_on.is_none() && !matches!(write, Some(Write::ChooseVolumes { .. }));
@@ -123,7 +120,7 @@ impl Entry<'_> {
             (must_leave, "stays on its old host"),
             (new.volumes_on.is_some_and(lacks_volumes), "is bound to a host that has no volumes of it"),
             (
-                new.adjusted != if adjusts { Some((since, new.generation)) } else { old.adjusted },
+                new.adjusted != if adjusts { Some((last_start(old), new.generation)) } else { old.adjusted },
                 "gets a wrong last start",
             ),
             (must_end && should_run(new), "has exited, but does not end"),

@@ -15,7 +15,7 @@ use blixard_node::state::sessions::Answer;
 use blixard_node::state::{Host, RolloutStep, State, Vm};
 
 use super::model::updates::{next_spec, step};
-use super::model::{home, hosts_of, needs_host, should_run};
+use super::model::{home, hosts_of, last_start, needs_host, should_run};
 use super::{Finding, addresses, rollouts};
 use crate::workload::write_of;
 
@@ -282,16 +282,17 @@ fn vm(state: &State, command: &Command, old: &Vm, new: &Vm) -> Option<String> {
     ];
     let not_allowed = rules.iter().find(|(_, changed, by)| *changed && !by.contains(&cause));
     let is_next = |old: u64, new: u64| new == old || new == old + 1;
-    let lacks_report = |phase| match &command.action {
+    let lacks_report = |phase, since| match &command.action {
         Action::Report { reports, .. } => !reports.iter().any(|report| {
-            (report.run.vm, report.generation, report.phase) == (old.id, old.generation, phase)
+            (report.run.vm, report.phase) == (old.id, phase)
+                && (since..=old.generation).contains(&report.generation)
         }),
         _ => false,
     };
     let wrong = [
         (adjusts && should_run(old) != should_run(new), "it starts or ends"),
-        (ends && lacks_report(Phase::Exited), "its newest generation has not exited"),
-        (loses_host && lacks_report(Phase::Stopped), "its newest generation has not stopped"),
+        (ends && lacks_report(Phase::Exited, last_start(old)), "it has not exited since its last start"),
+        (loses_host && lacks_report(Phase::Stopped, old.generation), "its newest generation has not stopped"),
         (
             old.artifact.is_some() && new.artifact.is_some() && old.artifact != new.artifact,
             "another artifact",

@@ -12,7 +12,7 @@ pub(super) mod updates;
 pub(super) mod writes;
 
 use blixard_node::command::HostSpec;
-use blixard_node::ids::{Epoch, NodeId};
+use blixard_node::ids::{Epoch, Generation, NodeId};
 use blixard_node::level::Level;
 use blixard_node::spec::{FailoverPolicy, Isolation, Phase, Wanted};
 use blixard_node::state::{State, Vm};
@@ -30,6 +30,11 @@ pub(super) fn hosts_of(vm: &Vm) -> impl Iterator<Item = NodeId> {
 /// The epoch under which a host runs or receives a VM.
 pub(super) fn epoch_on(vm: &Vm, node: NodeId) -> Option<Epoch> {
     [vm.assigned, vm.receiver].into_iter().flatten().find(|(host, _)| *host == node).map(|(_, epoch)| epoch)
+}
+
+/// The newest generation that may have been an order to start.
+pub(super) fn last_start(vm: &Vm) -> Generation {
+    vm.adjusted.filter(|(_, last)| *last == vm.generation).map_or(vm.generation, |(first, _)| first)
 }
 
 /// The feature level that a host announces.

@@ -19,11 +19,14 @@ pub(in crate::checkers) struct Room<'a> {
     moving: Vec<(NodeId, &'a Vm)>,
     /// The room of VMs that stop is reserved.
     pub(super) reserves: bool,
+    /// Other VMs of a group count for its anti-affinity. A host needs that label in any case.
+    pub(super) keeps_apart: bool,
 }
 
 impl<'a> Room<'a> {
     pub(in crate::checkers) fn of(state: &'a State) -> Self {
-        let mut room = Self { state, assigned: BTreeMap::new(), moving: Vec::new(), reserves: true };
+        let mut room =
+            Self { state, assigned: BTreeMap::new(), moving: Vec::new(), reserves: true, keeps_apart: true };
         for vm in state.vms.values() {
             host_of(vm).into_iter().for_each(|node| room.add(vm, node));
             room.moving.extend(vm.receiver.map(|(node, _)| (node, &**vm)));
@@ -115,7 +118,8 @@ impl<'a> Room<'a> {
 
     pub(super) fn is_apart(&self, vm: &Vm, node: NodeId) -> bool {
         let label = &vm.spec.scheduling.anti_affinity;
-        label.is_empty() || self.neighbours(vm, node, label) == Some(0)
+        label.is_empty()
+            || self.neighbours(vm, node, label).is_some_and(|count| count == 0 || !self.keeps_apart)
     }
 
     /// Whether the VM finds its volumes on the host, or has none for certain.

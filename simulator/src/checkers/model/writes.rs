@@ -169,9 +169,8 @@ fn apply(state: &State, vm: &Vm, spec: &Arc<VmSpec>) -> Result<(), Error> {
 /// A VM is not stopped for a spec that no host has room for.
 fn could_start(state: &State, vm: &Vm, spec: &Arc<VmSpec>) -> bool {
     let Some(host) = host_of(vm).filter(|host| !is_lost(state, *host)) else { return true };
-    let (room, mut next) = (Room::of(state), vm.clone());
-    next.spec = spec.clone();
-    Arc::make_mut(&mut next.spec).scheduling.anti_affinity.clear();
+    let (mut room, mut next) = (Room::of(state), vm.clone());
+    (next.spec, room.keeps_apart) = (spec.clone(), false);
     let mut after = room.without(host, |other| other.id == vm.id);
     after.reserves = false;
     after.fits(&next, host)

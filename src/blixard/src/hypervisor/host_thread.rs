@@ -237,7 +237,8 @@ impl HostThread {
         if let Some((_, dir)) = self.ended.get(&run.vm).filter(|(ended, _)| *ended == run)
             && let Some(end) = dir.end().filter(|end| end.unrequested_exit().is_some())
         {
-            let _ = dir.write_end(&Ended::new(EndKind::Stopped, end.detail));
+            // Many VMs can end at once, and the deadlines of all others wait for this thread.
+            let _ = dir.replace_end(&Ended::new(EndKind::Stopped, end.detail));
         }
     }
 

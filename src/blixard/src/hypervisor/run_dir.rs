@@ -305,6 +305,11 @@ impl RunDir {
         self.write("exit.json", &serde_json::to_vec_pretty(ended)?, true)
     }
 
+    /// Replaces the recorded end without a sync. After a power loss, the old one may be back.
+    pub fn replace_end(&self, ended: &Ended) -> io::Result<()> {
+        self.write("exit.json", &serde_json::to_vec_pretty(ended)?, false)
+    }
+
     /// The recorded end of the run.
     #[must_use]
     pub fn end(&self) -> Option<Ended> {

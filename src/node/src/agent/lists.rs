@@ -52,6 +52,7 @@ impl Agent {
             } else {
                 self.is_listed(vm, &views, ctx);
                 self.note_pause(vm, &views);
+                self.note_stop(vm, &views);
             }
         }
         by_vm.retain(|vm, _| !self.vms.contains_key(vm));
@@ -64,6 +65,7 @@ impl Agent {
             self.await_if_starting(&views[0], now);
             self.note_freeze(vm, &views);
             self.note_pause(vm, &views);
+            self.note_stop(vm, &views);
         }
         if self.vms.values().any(|local| self.depends_on_lists(local)) {
             self.list_at = now + RETRY_AFTER;
@@ -84,6 +86,16 @@ impl Agent {
         let is_frozen = views.iter().any(|view| view.state == RunState::Frozen);
         if let Some(local) = self.vms.get_mut(&vm).filter(|_| is_frozen) {
             local.was_frozen = true;
+        }
+    }
+
+    fn note_stop(&mut self, vm: VmId, views: &[RunView]) {
+        let Some(local) = self.vms.get_mut(&vm) else { return };
+        let view = views.iter().find(|view| local.state == VmState::Running(view.run));
+        // A frozen run may be stopping as well.
+        if let Some(view) = view.filter(|view| view.state != RunState::Frozen) {
+            let is_ending = view.state == RunState::Stopping;
+            self.urgent |= std::mem::replace(&mut local.is_ending, is_ending) != is_ending;
         }
     }
 
@@ -141,7 +153,7 @@ impl Agent {
         match local.state {
             VmState::Starting(..) => local.adopted_start().is_some(),
             VmState::Idle => local.end_needs_list(),
-            _ => local.run().is_some() && self.assignments == Assignments::Unknown,
+            _ => local.is_ending || local.run().is_some() && self.assignments == Assignments::Unknown,
         }
     }
 
@@ -167,6 +179,9 @@ impl Agent {
                 _ => local.stop_completed(run, now),
             }
             return self.count_stop(run, ctx);
+        }
+        if local.is_ending {
+            return local.set_state(VmState::Idle, now);
         }
         local.tell(VmNews::Ended("its hypervisor no longer lists it".into()), ctx);
         // A pinned run has no deadline that could have ended it. The restart policy comes with the next assignments.

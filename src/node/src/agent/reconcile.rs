@@ -164,7 +164,10 @@ impl Agent {
             };
         }
         // A VM can end just before it has to make room, under the same generation.
-        let must_stop = local.assignment().is_some_and(|assigned| assigned.wanted == Wanted::Stopped);
+        // If the cluster has recorded the end, the kill makes the hypervisor forget the exit. Otherwise the next
+        // process would get it again, and could take it for the end of a later start.
+        let must_stop =
+            local.assignment().is_some_and(|assigned| assigned.wanted == Wanted::Stopped || assigned.ended);
         match local.unconfirmed {
             Some(run) if must_stop || !local.has_ended() => Some(Decision::Kill(run)),
             _ if local.must_purge() && is_due => Some(Decision::Purge),

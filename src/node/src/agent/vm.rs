@@ -122,6 +122,9 @@ pub(super) struct LocalVm {
     pub(super) is_exit_unconfirmed: bool,
     /// The run of the last exit, and the agent's newest operation at that time.
     pub(super) last_exit: Option<(Run, OpId)>,
+    /// A list has shown that the running VM is stopping. An earlier process may have asked for that, and then no
+    /// exit follows.
+    pub(super) is_ending: bool,
 }
 
 checkpointed! {
@@ -137,7 +140,8 @@ checkpointed! {
         9 newest_op, 10 unconfirmed, 11 is_prepared, 12 keeps_volumes, 13 is_purged, 14 artifact,
         15 no_graceful_stop, 16 paused, 17 live_move, 18 is_only_here, 19 was_frozen, 20 frozen_since,
         21 note, 22 start_timed_out, 23 first_stop, 24 failures, 25 retry_at, 26 ended_under, 27 reason,
-        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on, 33 is_exit_unconfirmed, 34 last_exit
+        28 restarts, 29 counted, 30 was_started, 31 early_exit, 32 runs_on, 33 is_exit_unconfirmed, 34 last_exit,
+        35 is_ending
     });
 }
 
@@ -184,6 +188,7 @@ impl LocalVm {
             early_exit: None,
             is_exit_unconfirmed: false,
             last_exit: None,
+            is_ending: false,
         }
     }
 
@@ -290,6 +295,7 @@ impl LocalVm {
         self.state = state;
         self.state_since = now;
         self.is_exit_unconfirmed &= state == VmState::Idle;
+        self.is_ending = false;
         (self.paused, self.live_move, self.frozen_since) = (None, None, None);
         self.note.clear();
         self.checks = Checks::default();
@@ -476,6 +482,7 @@ impl LocalVm {
             (VmState::Idle | VmState::Purging(_), Wanted::Running) => Phase::Pending,
             (_, Wanted::Running) if self.has_missed_arrival() => Phase::Failed,
             (VmState::Starting(..) | VmState::Unknown(_), Wanted::Running) => Phase::Starting,
+            (VmState::Running(_), Wanted::Running) if self.is_ending => Phase::Stopping,
             (VmState::Running(_), Wanted::Running) if self.paused.is_some() => Phase::Paused,
             (VmState::Running(_), Wanted::Running) => Phase::Running,
             (VmState::Stopping(..), Wanted::Running) => Phase::Stopping,

@@ -15,6 +15,7 @@ use crate::command::Placement;
 use crate::error::RequestError;
 use crate::hypervisor::VmReport;
 use crate::ids::{Epoch, Generation, NodeId};
+use crate::level::Level;
 use crate::spec::{Phase, VmName, Wanted};
 
 /// How the reason in the status of a VM begins while it moves.
@@ -67,6 +68,10 @@ impl Apply<'_> {
         let generation = Generation(vm.generation.0 + 1);
         self.end_live_move(name);
         self.state.with_vm(name, |vm| {
+            if self.now.level >= Level::GUESTS {
+                // The report of an exit may be under way.
+                vm.note_adjustment(generation);
+            }
             (vm.generation, vm.epoch) = (generation, Epoch(vm.epoch.0 + 1));
             vm.receiver = Some((node, vm.epoch));
             vm.hosts.insert(node);

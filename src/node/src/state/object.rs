@@ -346,6 +346,11 @@ impl Vm {
         self.adjusted.filter(|(_, last)| *last == self.generation).map(|(first, _)| first)
     }
 
+    /// Notes that the `next` generation is no order to start.
+    pub(super) fn note_adjustment(&mut self, next: Generation) {
+        self.adjusted = Some((self.continues().unwrap_or(self.generation), next));
+    }
+
     /// Refuses a new spec that would let the VM start without its local volume.
     pub(super) fn check_local_volume(&self, new: &VmSpec) -> Result<(), RequestError> {
         if self.spec.local_volume && self.last_host.is_some() && !new.local_volume {

@@ -42,7 +42,7 @@ impl Apply<'_> {
             && is_newest;
         let ends = report.phase == Phase::Exited
             && vm.wanted == Wanted::Running
-            && is_newest
+            && report.generation >= vm.continues().unwrap_or(vm.generation)
             && self.state.level >= Level::VM_ENDS;
         let knows_health = self.state.level >= Level::GUESTS;
         // A roll-out may have begun since the leader proposed the report. An ended VM would never leave its host.
@@ -61,7 +61,7 @@ impl Apply<'_> {
             }
             vm.health = report.health.filter(|_| knows_health && vm.phase == Phase::Running);
             vm.restarts = report.restarts;
-            vm.observed_generation = report.generation;
+            vm.observed_generation = if ends { vm.generation } else { report.generation };
             if pins {
                 vm.artifact.clone_from(&report.artifact);
             }

@@ -127,7 +127,7 @@ impl State {
         best.ok_or_else(|| self.rejections(&search, &none, excluded))
     }
 
-    fn best_host_where(
+    pub(super) fn best_host_where(
         &self,
         search: &Search<'_>,
         reserved: &Reservations,
@@ -313,6 +313,11 @@ impl State {
             neighbours: self.neighbours(vm, reserved),
             only_room: false,
         }
+    }
+
+    /// A search as if the VM were the only one of its group.
+    pub(super) fn search_alone<'a>(&'a self, vm: &'a Vm) -> Search<'a> {
+        Search { neighbours: Neighbours::default(), ..self.search(vm, &Reservations::new()) }
     }
 
     fn search_live<'a>(&'a self, vm: &'a Vm) -> Search<'a> {

@@ -62,7 +62,7 @@ impl Apply<'_> {
         let (mut generation, mut seats) = (Generation(0), [None; 2]);
         self.state.with_vm(name, |vm| {
             (generation, seats) = (Generation(vm.generation.0 + 1), [vm.assigned, vm.receiver]);
-            vm.adjusted = Some((vm.continues().unwrap_or(vm.generation), generation));
+            vm.note_adjustment(generation);
             vm.ended = vm.has_ended().then_some(generation);
             if vm.assigned.is_none() || vm.ended.is_some() {
                 vm.observed_generation = generation;
@@ -84,7 +84,7 @@ impl State {
         self.check_bytes(&vm.name, vm.spec.size() + spec.size())?;
         if !self.could_start_with(vm, spec) {
             let reason =
-                "no host could start it with the new spec: make room, uncordon its host, or stop it first"
+                "no host could start it with the new spec: check its labels, make room, uncordon its host, or stop it first"
                     .into();
             return Err(RequestError::CannotUpdate { name: vm.name.clone(), reason });
         }
@@ -102,19 +102,19 @@ impl State {
     }
 
     /// Whether a VM that stops now would find a host with `spec`. Nothing is reserved for it.
-    fn could_start_with(&self, vm: &Vm, spec: &VmSpec) -> bool {
+    fn could_start_with(&self, vm: &Vm, spec: &Arc<VmSpec>) -> bool {
         let seat = vm.assigned.and_then(|(node, _)| self.hosts.get_key_value(&node));
         let Some((node, host)) = seat.filter(|(_, host)| !host.lost && !self.awaits_hosts()) else {
             return true;
         };
-        let (mut next, mut spec, mut host) = (vm.clone(), spec.clone(), host.clone());
+        let (mut next, mut host) = (vm.clone(), host.clone());
         // Other VMs of the same update may be about to change their labels, or to restart.
-        spec.scheduling.anti_affinity.clear();
         host.making_room.clear();
         host.release(vm);
-        next.spec = spec.into();
-        let none = Reservations::new();
-        self.fits_on(&self.search(&next, &none), *node, &host) || self.place(&next, &none).is_ok()
+        next.spec = spec.clone();
+        let search = self.search_alone(&next);
+        self.fits_on(&search, *node, &host)
+            || self.best_host_where(&search, &Reservations::new(), |_| true).is_some()
     }
 
     /// Checks whether the VM's host can run it with `spec`.

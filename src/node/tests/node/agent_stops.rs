@@ -117,6 +117,28 @@ fn vm_that_is_started_during_its_stop_starts_after_it() {
     }
 }
 
+/// A restarted agent with a VM that is stopping, should run, and is never restarted.
+fn with_stopping_vm() -> TestAgent {
+    let mut agent = TestAgent::open();
+    agent.set_running([RunView { state: RunState::Stopping, ..running(1, 1) }]).run(SECOND);
+    agent.leader = Some(NodeId(1));
+    agent.assign(vec![to_run_with_policy(RestartPolicy::Never)]).expect_phase(Phase::Stopping);
+    agent
+}
+
+#[test]
+fn vm_that_an_earlier_process_has_stopped_starts_after_that_stop() {
+    with_stopping_vm().set_running([]).run(secs(2)).expect_requests(["prepare 1/1"]);
+}
+
+/// A guest that has ended by itself is listed as stopping during its cleanup.
+#[test]
+fn exit_of_a_stopping_vm_counts_if_this_process_has_not_stopped_it() {
+    let mut agent = with_stopping_vm();
+    agent.set_running([]).vm_exits(run(1, 1), Exit::PoweredOff, "").run(secs(20));
+    agent.expect_requests([]).expect_phase(Phase::Exited);
+}
+
 #[test]
 fn unassigned_vm_is_killed_and_forgotten() {
     let mut agent = TestAgent::running(to_run(1, 1));

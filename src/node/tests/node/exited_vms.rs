@@ -119,6 +119,15 @@ fn restarted_agent_does_not_start_an_exited_vm() {
         .expect_requests(["prepare 1/1"]);
 }
 
+/// Otherwise the next process would get the exit again, and take it for the end of a later start.
+#[test]
+fn hypervisor_is_told_to_forget_an_exit_once_the_cluster_has_recorded_it() {
+    let mut agent = TestAgent::running(job(false));
+    agent.set_running([]).vm_exits(run(1, 1), Exit::PoweredOff, "").run(secs(5)).expect_requests([]);
+    agent.assign(vec![job(true)]).expect_requests(["kill 1/1"]);
+    agent.complete(Ok(Done::Stopped)).run(secs(30)).expect_requests([]).expect_phase(Phase::Exited);
+}
+
 #[test]
 fn vm_that_exits_without_a_lease_follows_its_restart_policy() {
     let mut agent = TestAgent::running(Assignment { pinned: true, ..job(false) });

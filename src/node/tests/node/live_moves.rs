@@ -42,6 +42,18 @@ fn expect_stays(state: &TestState, why: &str) {
     assert_eq!(state.hosts[&NodeId(3)].used, Resources::default());
 }
 
+/// The VM may have exited for good just before, and its host's report may be under way.
+#[test]
+fn move_is_no_order_to_start() {
+    let mut state = moving();
+    let assignment = state.assignments(NodeId(1)).remove(0);
+    assert_eq!((assignment.generation, assignment.continues), (Generation(3), Some(Generation(2))));
+    let (run, generation) = (assignment.run, Generation(2));
+    state.report(1, VmReport { run, generation, ..state.report_of("web", Phase::Exited) });
+    assert!(state.vm("web").has_ended());
+    expect_stays(&state, "it has ended");
+}
+
 #[test]
 fn vm_runs_on_until_the_other_host_has_received_it() {
     let mut state = moving();

@@ -95,6 +95,22 @@ fn vm_is_not_stopped_for_a_spec_that_no_host_can_start() {
 }
 
 #[test]
+fn vm_is_not_stopped_for_an_anti_affinity_whose_label_no_host_has() {
+    let mut state = three_hosts();
+    for (vm, node) in [("a", 1), ("b", 1), ("c", 2), ("d", 3)] {
+        state.run(vm, release("old"), node);
+    }
+    let apart = |label: &str| {
+        let mut spec = release("new");
+        spec.scheduling.anti_affinity = label.into();
+        apply("a", spec)
+    };
+    assert_eq!(state.write(apart("zone")).unwrap_err().code(), "BLX-VM-014");
+    // Its neighbours may get their update next.
+    state.write(apart("host")).unwrap();
+}
+
+#[test]
 fn vm_of_a_lost_host_gets_a_new_spec_that_fits_elsewhere() {
     let mut state = three_hosts();
     state.run("big", sized(4, 512), 1);

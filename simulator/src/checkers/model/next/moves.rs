@@ -3,11 +3,12 @@
 use blixard_node::command::{Placement, VmPlacement};
 use blixard_node::error::RequestError;
 use blixard_node::ids::NodeId;
+use blixard_node::level::Level;
 use blixard_node::spec::{Phase, VmName};
 use blixard_node::state::Vm;
 
 use super::super::room::Room;
-use super::super::{host_of, is_lost, keepers, needs_host, should_run};
+use super::super::{host_of, is_lost, keepers, last_start, needs_host, should_run};
 use super::clients::refusal;
 use super::{Next, seats};
 
@@ -88,7 +89,11 @@ impl Next {
             _ => return refusal(vm, placement),
         };
         self.tell(seats(vm).chain([node]));
+        let since = last_start(vm);
         vm.generation.0 += 1;
+        if self.level >= Level(7) {
+            vm.adjusted = Some((since, vm.generation));
+        }
         vm.epoch.0 += 1;
         vm.receiver = Some((node, vm.epoch));
         vm.hosts.insert(node);

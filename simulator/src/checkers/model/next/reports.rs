@@ -6,7 +6,7 @@ use blixard_node::level::Level;
 use blixard_node::spec::{Phase, Wanted};
 use blixard_node::state::Vm;
 
-use super::super::{epoch_on, host_of, hosts_of, is_lost};
+use super::super::{epoch_on, host_of, hosts_of, is_lost, last_start};
 use super::events::PURGING;
 use super::{Next, WAITING, has_ended, seats};
 
@@ -33,7 +33,9 @@ impl Next {
 
     fn report_of_host(&mut self, vm: &mut Vm, node: NodeId, report: &VmReport) {
         let (is_newest, leaves) = (report.generation == vm.generation, vm.moves_to.is_some());
-        let has_exited = is_newest && report.phase == Phase::Exited && vm.wanted == Wanted::Running;
+        let has_exited = report.generation >= last_start(vm)
+            && report.phase == Phase::Exited
+            && vm.wanted == Wanted::Running;
         if has_exited && self.level >= Level(3) && !(leaves && self.level >= Level(7)) {
             (vm.ended, vm.paused) = (Some(vm.generation), false);
             self.tell([node]);
@@ -45,7 +47,8 @@ impl Next {
             self.show(vm, report.phase, report.reason.clone());
         }
         vm.health = report.health.filter(|_| self.level >= Level(7) && vm.phase == Phase::Running);
-        (vm.restarts, vm.observed_generation) = (report.restarts, report.generation);
+        let observed = if has_ended(vm) { vm.generation } else { report.generation };
+        (vm.restarts, vm.observed_generation) = (report.restarts, observed);
         let artifact = report.artifact.as_ref().filter(|artifact| artifact.len() <= ARTIFACT_LEN_MAX);
         if is_newest && vm.artifact.is_none() && artifact.is_some() {
             vm.artifact = artifact.cloned();

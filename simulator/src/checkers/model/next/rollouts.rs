@@ -9,7 +9,7 @@ use blixard_node::state::{Rollout, Vm};
 use super::super::updates::{
     TURN, group, has_failed, is_healthy, needs_restart, next_spec, others_at, skips_failover, step,
 };
-use super::super::{host_of, is_lost};
+use super::super::{host_of, is_lost, last_start};
 use super::{Next, has_ended, seats};
 
 impl Next {
@@ -31,9 +31,8 @@ impl Next {
 
     /// Gives a VM a new generation that is no order to start.
     pub(super) fn adjust(&mut self, vm: &mut Vm) {
-        let old = vm.generation;
+        let (old, since) = (vm.generation, last_start(vm));
         vm.generation.0 += 1;
-        let since = vm.adjusted.filter(|(_, last)| *last == old).map_or(old, |(first, _)| first);
         vm.adjusted = Some((since, vm.generation));
         vm.ended = (vm.ended == Some(old)).then_some(vm.generation);
         if vm.assigned.is_none() || has_ended(vm) {

@@ -104,6 +104,9 @@ impl Play<'_> {
             Some(Pending { work, since, .. }) => (must_run && work == Work::Prepare
                 || must_purge && work == Work::Purge)
                 .then_some(("does not repeat an operation", since + REPEAT, SOON)),
+            None if told.ended && known.kept_exit == Some(told.run) => {
+                Some(("does not make its hypervisor forget a recorded exit", Time(0), AT_ONCE))
+            }
             None if must_purge => Some(("does not remove the data of a VM", retry, AT_ONCE)),
             None if known.built.is_some() && vm.waits_for_cluster() => None,
             None if self.vms.iter().any(Vm::may_hide_old_run) && known.built.is_some() => None,
@@ -187,6 +190,10 @@ impl Vm {
             (
                 phase == Phase::Running && self.is_in_place() && self.is(RunState::Starting),
                 "reports a start or an arrival too early",
+            ),
+            (
+                phase == Phase::Running && known.is_listed_as_stopping && self.is_in_place(),
+                "reports a VM that stops as running",
             ),
             (known.is_sure() && !awaits_list && !self.phases(told).contains(&phase), "reports a wrong phase"),
             (

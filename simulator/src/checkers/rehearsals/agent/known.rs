@@ -75,6 +75,10 @@ pub(super) struct Known {
     pub(super) runs_on: bool,
     /// No list has come since an exit.
     pub(super) has_unlisted_exit: bool,
+    /// The run whose exit the hypervisor would report to the next process again.
+    pub(super) kept_exit: Option<Run>,
+    /// The newest list has shown that the guest is stopping.
+    pub(super) is_listed_as_stopping: bool,
     pub(super) sick: Fact,
     pub(super) has_passed: bool,
     pub(super) failing_since: Option<Time>,

@@ -198,7 +198,7 @@ impl Vm {
         };
         let known = &mut self.known;
         (known.last_op, known.duty, known.writes.at_rest, known.vanished) = (Some(op), None, None, None);
-        known.listed_pause = None;
+        (known.listed_pause, known.kept_exit, known.is_listed_as_stopping) = (None, None, false);
         let work = match order {
             Order::Prepare { .. } => Work::Prepare,
             Order::Purge { .. } => Work::Purge,

@@ -131,6 +131,7 @@ impl Vm {
         if !known.awaits(Work::Stop) {
             known.worked_until(now);
             known.has_unlisted_exit = true;
+            known.kept_exit = known.is_sure().then_some(run);
             known.pending.take_if(|pending| pending.work == Work::Start);
             known.apply_policy(
                 run,
@@ -174,6 +175,7 @@ impl Vm {
         }
         known.ending.take_if(|_| is_newest && state.is_none());
         known.has_unlisted_exit &= !is_newest;
+        known.is_listed_as_stopping = is_newest && state == Some(RunState::Stopping);
         if is_newest && known.pending.is_none() && state != Some(RunState::Frozen) {
             known.listed_pause = view.filter(|view| view.state == RunState::Paused).map(|view| view.run);
             known.infer_arrival(now);

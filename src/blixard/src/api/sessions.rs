@@ -16,8 +16,9 @@ use super::Api;
 
 /// How often a request with an unknown outcome is repeated.
 const RETRIES_MAX: usize = 3;
-/// The wait for a new leader before such a repetition: its steps, and the length of each.
+/// How often a retry waits for a new leader.
 const PAUSES_MAX: usize = 10;
+/// The length of each wait.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Idle sessions. A session has one request at a time, so its numbers arrive in order.

@@ -84,7 +84,7 @@ impl Pool {
             if !matches!(reply, Err(RequestError::Unknown { .. })) {
                 break;
             }
-            reply = after_retry(reply, repeat(api, &request).await);
+            reply = after_retry(reply, repeat(|| api.send(request.clone())).await);
         }
         if !matches!(reply, Err(RequestError::SessionExpired { .. } | RequestError::Unknown { .. })) {
             self.with(|inner| inner.idle.push(session));
@@ -94,9 +94,9 @@ impl Pool {
 }
 
 /// Sends a request again. A new leader accepts none from other hosts before it has applied its first entry.
-async fn repeat(api: &Api, request: &Request) -> Reply {
+async fn repeat<F: Future<Output = Reply>>(mut send: impl FnMut() -> F) -> Reply {
     for _ in 0..PAUSES_MAX {
-        match api.send(request.clone()).await {
+        match send().await {
             Err(RequestError::NoLeader) => tokio::time::sleep(PAUSE).await,
             reply => return reply,
         }
@@ -115,9 +115,29 @@ fn after_retry(unknown: Reply, retry: Reply) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+
     use blixard_node::ids::NodeId;
+    use tokio::time::Instant;
 
     use super::*;
+
+    const DECIDED: Reply = Err(RequestError::LastHost { node: NodeId(1) });
+
+    /// The outcome of a retry at a leader that needs `delay` to apply its first entry, and the time it took.
+    async fn retry_at_new_leader(delay: Duration) -> (Reply, Duration) {
+        let start = Instant::now();
+        let answer = || ready(if start.elapsed() < delay { Err(RequestError::NoLeader) } else { DECIDED });
+        (repeat(answer).await, start.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn retry_waits_up_to_a_second_for_a_new_leader() {
+        let ms = Duration::from_millis;
+        assert_eq!(retry_at_new_leader(ms(0)).await, (DECIDED, ms(0)));
+        assert_eq!(retry_at_new_leader(ms(250)).await, (DECIDED, ms(300)));
+        assert_eq!(retry_at_new_leader(ms(5_000)).await, (Err(RequestError::NoLeader), ms(1_000)));
+    }
 
     #[test]
     fn outcome_stays_unknown_until_a_retry_is_decided() {
@@ -125,7 +145,6 @@ mod tests {
         for refusal in [RequestError::NoLeader, RequestError::SessionExpired { floor: Revision(9) }] {
             assert_eq!(after_retry(unknown.clone(), Err(refusal)), unknown);
         }
-        let decided = Err(RequestError::LastHost { node: NodeId(1) });
-        assert_eq!(after_retry(unknown, decided.clone()), decided);
+        assert_eq!(after_retry(unknown, DECIDED), DECIDED);
     }
 }

@@ -8,6 +8,7 @@ mod directory;
 mod disk_space;
 mod elections;
 mod followers;
+mod forwards;
 mod health;
 mod heartbeats;
 mod invites;
@@ -105,7 +106,7 @@ pub(crate) struct TurnRules {
     config: NodeConfig,
     rules: [Box<dyn Rule>; 10],
     /// Rules for small steps. A violation often has a greater cause or effect, which explains it better.
-    fine_rules: [Box<dyn Rule>; 16],
+    fine_rules: [Box<dyn Rule>; 17],
     lives: lives::Lives,
     /// The term in which the node led after its last turn.
     led: Option<u64>,
@@ -135,6 +136,7 @@ impl TurnRules {
             Box::new(heartbeats::Heartbeats::new(stored, &config)),
             Box::<maintenance::Maintenance>::default(),
             Box::<followers::Followers>::default(),
+            Box::<forwards::Forwards>::default(),
             Box::<notes::Notes>::default(),
             Box::<outcomes::Outcomes>::default(),
             Box::<quorum::Quorum>::default(),

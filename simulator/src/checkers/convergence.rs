@@ -31,8 +31,8 @@ pub(crate) struct Up {
     pub(crate) assignments: Revision,
     /// The nodes in its member directory.
     pub(crate) knows: Vec<NodeId>,
-    /// Those of them that it has from a leader, and not only from a redirect.
-    pub(crate) trusts: Vec<NodeId>,
+    /// Those of them that it has from a leader, and not only from a redirect, with their listed addresses.
+    pub(crate) trusts: BTreeMap<NodeId, String>,
     /// The VMs as its daemon knows them.
     pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
     /// The VMs that are paused in its hypervisor.
@@ -257,8 +257,13 @@ impl Healed<'_> {
     }
 
     /// Whether a host can learn what is assigned to it. A removed one believes that only if two members say so.
+    ///
+    /// Nobody tells a removed host the new address of a member.
     fn learns_assignments(&self, node: NodeId) -> bool {
-        let answers = |other: &&NodeId| self.up.contains_key(other) && self.state.hosts.contains_key(other);
+        let answers = |(other, address): &(&NodeId, &String)| {
+            let listens = self.up.get(other).is_some_and(|up| up.offers.address == **address);
+            listens && self.state.hosts.contains_key(other)
+        };
         let host = self.up.get(&node);
         host.is_some_and(|host| {
             !self.state.removed.contains(&node) || host.trusts.iter().filter(answers).count() > 1
@@ -315,9 +320,10 @@ mod tests {
 
     const NODE: NodeId = NodeId(1);
 
-    fn converged(core: &[&Cluster], up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
+    fn up_to_date(core: &[&Cluster]) -> Up {
         let offers = Cluster::new().state.hosts[&NODE].spec.clone();
-        let knows: Vec<_> = core.iter().flat_map(|node| node.state.hosts.keys().copied()).collect();
+        let hosts = || core.iter().flat_map(|node| node.state.hosts.iter());
+        let knows = hosts().map(|(node, _)| *node).collect();
         let vms = core.iter().filter_map(|node| node.state()).flat_map(|state| state.vms.values());
         let guest = |vm: &Vm| Guest {
             run: Run { vm: vm.id, epoch: vm.epoch },
@@ -326,18 +332,21 @@ mod tests {
             address: None,
         };
         let (guests, halted) = (vms.map(|vm| (vm.id, guest(vm).into())).collect(), BTreeSet::new());
-        let host = Up {
+        Up {
             volumes: None,
             level: Level::NEWEST,
+            trusts: hosts().map(|(node, host)| (*node, host.spec.address.clone())).collect(),
             offers,
             assignments: Revision(u64::MAX),
-            trusts: knows.clone(),
             knows,
             guests,
             halted,
             paused_by_move: BTreeSet::new(),
-        };
-        let up = up.iter().map(|node| (*node, host.clone())).collect();
+        }
+    }
+
+    fn converged(core: &[&Cluster], up: &BTreeSet<NodeId>, runs: &SingleRun) -> Result<(), String> {
+        let up = up.iter().map(|node| (*node, up_to_date(core))).collect();
         let first = super::missing(core, &up, runs, &Replay::default()).into_iter().next();
         first.map_or(Ok(()), |missing| Err(missing.problem))
     }
@@ -532,6 +541,21 @@ mod tests {
         assert_eq!(missing(&cluster, &runs), "VM with ID 9 runs on host 1, but is not assigned there");
         runs.take(&Truth { at: Time(2), host: NODE, fact: Fact::Frozen }).expect("one run");
         assert_eq!(converges(&cluster, &runs), Ok(()));
+    }
+
+    #[test]
+    fn removed_host_learns_of_its_removal_only_with_the_addresses_of_two_members() {
+        let (mut cluster, other, removed) = (Cluster::new(), NodeId(2), NodeId(3));
+        cluster.state.hosts.insert(other, cluster.state.hosts[&NODE].clone());
+        cluster.state.removed.insert(removed);
+        let learns = |up: &BTreeMap<NodeId, Up>| {
+            let healed = Healed { leader: NODE, state: &cluster.state, up, runs: &SingleRun::default() };
+            healed.learns_assignments(removed)
+        };
+        let mut up = BTreeMap::from([NODE, other, removed].map(|node| (node, up_to_date(&[&cluster]))));
+        assert!(learns(&up));
+        up.get_mut(&other).expect("it is up").offers.address = "elsewhere:7001".into();
+        assert!(!learns(&up));
     }
 
     #[test]

@@ -393,7 +393,8 @@ impl Simulation<'_, Cluster> {
                 host.own.persistence.members().any(|stored| stored == *node)
                     || process.node().state().is_some_and(|state| state.hosts.contains_key(node))
             };
-            let trusts = knows.iter().copied().filter(is_trusted).collect();
+            let trusted = process.node().members().into_iter().filter(|member| is_trusted(&member.node));
+            let trusts = trusted.map(|member| (member.node, member.address)).collect();
             let guests = process.node().guests().map(|guest| (guest.run.vm, guest.clone())).collect();
             let halted = host
                 .own

@@ -258,7 +258,7 @@ impl Healed<'_> {
 
     /// Whether a host can learn what is assigned to it. A removed one believes that only if two members say so.
     ///
-    /// Nobody tells a removed host the new address of a member.
+    /// A removed host gets no directory, so it may never learn the new address of a member.
     fn learns_assignments(&self, node: NodeId) -> bool {
         let answers = |(other, address): &(&NodeId, &String)| {
             let listens = self.up.get(other).is_some_and(|up| up.offers.address == **address);

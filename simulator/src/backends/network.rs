@@ -98,7 +98,8 @@ impl SimNetwork {
         self.listed.contains_key(&node)
     }
 
-    fn place_of(&self, node: NodeId) -> Option<Place> {
+    /// Where a message to this node would go.
+    pub(crate) fn place_of(&self, node: NodeId) -> Option<Place> {
         self.book.to_node(node).map(|(_, address)| address.at)
     }
 

@@ -31,8 +31,11 @@ pub(crate) struct Up {
     pub(crate) assignments: Revision,
     /// The nodes in its member directory.
     pub(crate) knows: Vec<NodeId>,
-    /// Those of them that it has from a leader, and not only from a redirect, with their listed addresses.
-    pub(crate) trusts: BTreeMap<NodeId, String>,
+    /// Those of them that it has from a leader, and not only from a redirect.
+    ///
+    /// Each is here with its address in the directory and in the address book. So a mistake of the book
+    /// excuses nothing.
+    pub(crate) trusts: BTreeSet<(NodeId, String)>,
     /// The VMs as its daemon knows them.
     pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
     /// The VMs that are paused in its hypervisor.
@@ -260,8 +263,8 @@ impl Healed<'_> {
     ///
     /// A removed host gets no directory, so it may never learn the new address of a member.
     fn learns_assignments(&self, node: NodeId) -> bool {
-        let answers = |(other, address): &(&NodeId, &String)| {
-            let listens = self.up.get(other).is_some_and(|up| up.offers.address == **address);
+        let answers = |(other, address): &&(NodeId, String)| {
+            let listens = self.up.get(other).is_some_and(|up| up.offers.address == *address);
             listens && self.state.hosts.contains_key(other)
         };
         let host = self.up.get(&node);
@@ -556,6 +559,10 @@ mod tests {
         assert!(learns(&up));
         up.get_mut(&other).expect("it is up").offers.address = "elsewhere:7001".into();
         assert!(!learns(&up));
+        up.get_mut(&removed).expect("it is up").trusts.insert((other, "elsewhere:7001".into()));
+        assert!(learns(&up));
+        up.remove(&NODE);
+        assert!(!learns(&up), "two addresses of one member count once");
     }
 
     #[test]

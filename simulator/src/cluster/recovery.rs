@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_node::Node;
 use blixard_node::ids::NodeId;
 use blixard_node::level::Level;
+use blixard_node::member::Member;
 use blixard_node::request::{Request, Write};
 use blixard_node::rng::Rng;
 use blixard_node::time::Duration;
@@ -377,10 +378,11 @@ impl Simulation<'_, Cluster> {
     }
 
     /// The steps until the core has recovered.
-    fn missing(&self, core: &[usize]) -> Vec<Missing> {
+    fn missing(&mut self, core: &[usize]) -> Vec<Missing> {
         let mut up = BTreeMap::new();
-        for host in core.iter().map(|host| &self.hosts[*host]) {
-            let Some(process) = &host.process else {
+        for number in core {
+            let host = &mut self.hosts[*number];
+            let Some(process) = &mut host.process else {
                 return vec![Missing::new(
                     format!("host {} is down", host.node.0),
                     host.node,
@@ -393,8 +395,13 @@ impl Simulation<'_, Cluster> {
                 host.own.persistence.members().any(|stored| stored == *node)
                     || process.node().state().is_some_and(|state| state.hosts.contains_key(node))
             };
-            let trusted = process.node().members().into_iter().filter(|member| is_trusted(&member.node));
-            let trusts = trusted.map(|member| (member.node, member.address)).collect();
+            let mut trusted = process.node().members();
+            trusted.retain(|member| is_trusted(&member.node));
+            let mut trusts = BTreeSet::new();
+            for Member { node, address, .. } in trusted {
+                trusts.insert((node, address));
+                trusts.extend(process.network().place_of(node).map(|place| (node, place.to_string())));
+            }
             let guests = process.node().guests().map(|guest| (guest.run.vm, guest.clone())).collect();
             let halted = host
                 .own

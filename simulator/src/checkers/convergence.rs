@@ -33,8 +33,7 @@ pub(crate) struct Up {
     pub(crate) knows: Vec<NodeId>,
     /// Those of them that it has from a leader, and not only from a redirect.
     ///
-    /// Each is here with its address in the directory and in the address book. So a mistake of the book
-    /// excuses nothing.
+    /// A member has two entries if the directory and the address book have different addresses for it.
     pub(crate) trusts: BTreeSet<(NodeId, String)>,
     /// The VMs as its daemon knows them.
     pub(crate) guests: BTreeMap<VmId, Arc<Guest>>,
